@@ -25,6 +25,7 @@ linters:
     - depguard       # keeps Kafka and PostgreSQL clients in their packages
     - forbidigo      # package time rounds down, which makes a due time early
     - lll            # the end of a long line goes unread
+    - nolintlint     # a comment that suppresses nothing would hide the next finding
   settings:
     lll:
       line-length: 140 # wrap at about 120

@@ -98,7 +98,7 @@ func local(desc *grpc.ServiceDesc, service any) caller {
 				if err != nil {
 					return err
 				}
-				return each(out.(proto.Message)) //nolint:forcetypeassert // generated services use only messages
+				return each(out.(proto.Message))
 			}
 		}
 		for _, own := range desc.Streams {
@@ -111,7 +111,7 @@ func local(desc *grpc.ServiceDesc, service any) caller {
 }
 
 func copyMessage(to any, from proto.Message) error {
-	proto.Merge(to.(proto.Message), from) //nolint:forcetypeassert // generated services use only messages
+	proto.Merge(to.(proto.Message), from)
 	return nil
 }
 
@@ -133,7 +133,7 @@ func (s *localStream) SendHeader(metadata.MD) error {
 }
 
 func (s *localStream) SendMsg(m any) error {
-	return s.each(m.(proto.Message)) //nolint:forcetypeassert // generated services use only messages
+	return s.each(m.(proto.Message))
 }
 
 // remote invokes the RPC m over conn, and calls each() for every response. For a streaming RPC, it also

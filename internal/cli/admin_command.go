@@ -300,7 +300,7 @@ func callAllPages(
 	}
 	for {
 		if next != nil {
-			request.Set(size, protoreflect.ValueOfInt32(int32(min(left, admin.MaxPage)))) //nolint:gosec // min keeps the value in range
+			request.Set(size, protoreflect.ValueOfInt32(int32(min(left, admin.MaxPage))))
 		}
 		if err := c(ctx, m, in, nil, func(part proto.Message) error {
 			if out == nil {

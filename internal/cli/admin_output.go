@@ -25,7 +25,7 @@ import (
 
 // printerFor adapts a function that prints one message type to the signature of adminCommand.text.
 func printerFor[M proto.Message](show func(io.Writer, M)) func(io.Writer, proto.Message) {
-	return func(w io.Writer, m proto.Message) { show(w, m.(M)) } //nolint:forcetypeassert // M is the method's response type
+	return func(w io.Writer, m proto.Message) { show(w, m.(M)) }
 }
 
 // printFields prints every field of a response.

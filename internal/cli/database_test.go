@@ -190,7 +190,6 @@ func TestRunMigratesNothingIfUpdateIsRejected(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	//nolint:gosec // a temporary file
 	if err := os.WriteFile(s.file, bytes.ReplaceAll(text, []byte("partitions: 2"), []byte("partitions: 3")), 0o600); err != nil {
 		t.Fatal(err)
 	}

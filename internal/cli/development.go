@@ -36,7 +36,7 @@ func (f *runFlags) develop(cfg *platformfile.Config, dir string) {
 // issuer returns the issuer of the edge's development tokens, or nil outside development mode.
 func (f *runFlags) issuer(cfg platformfile.Config) (*devtoken.Issuer, error) {
 	if f.devKey == "" {
-		return nil, nil //nolint:nilnil // nil means that development mode is off
+		return nil, nil // nil means that development mode is off
 	}
 	if cfg.Authenticates() {
 		return nil, usagef("--dev-key gives full access to callers without credentials, " +

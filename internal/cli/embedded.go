@@ -132,7 +132,6 @@ func lockDir(dir string) (*os.File, error) {
 	if err != nil {
 		return nil, usagef("--data-dir: %w", err)
 	}
-	//nolint:gosec // a file descriptor fits in an int
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		_ = lock.Close()
 		return nil, txn.Errorf(errcode.FailedPrecondition,

@@ -93,7 +93,7 @@ func (c *loadCommand) run(args []string) error {
 	}
 	input := c.cmd.InOrStdin()
 	if name != "-" {
-		f, err := os.Open(name) //nolint:gosec // the user chose the file
+		f, err := os.Open(name)
 		if err != nil {
 			return usagef("%w", err)
 		}

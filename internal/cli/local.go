@@ -103,17 +103,17 @@ func LocalRun(app string) (at Addresses, ok bool) {
 
 // runIn is like LocalRun, but takes the data directory and ignores the environment.
 func runIn(dir string) (at Addresses, ok bool) {
-	raw, err := os.ReadFile(filepath.Join(dir, serversFile)) //nolint:gosec // the path is inside the user's data directory
+	raw, err := os.ReadFile(filepath.Join(dir, serversFile))
 	if err != nil || json.Unmarshal(raw, &at) != nil {
 		return Addresses{}, false
 	}
 	// A killed run leaves the file behind, but no longer holds the lock.
-	lock, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR, 0) //nolint:gosec // the path is inside the user's data directory
+	lock, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR, 0)
 	if err != nil {
 		return Addresses{}, false
 	}
 	defer func() { _ = lock.Close() }()
-	used := syscall.Flock(int(lock.Fd()), syscall.LOCK_SH|syscall.LOCK_NB) != nil //nolint:gosec // a file descriptor fits in an int
+	used := syscall.Flock(int(lock.Fd()), syscall.LOCK_SH|syscall.LOCK_NB) != nil
 	if !used {
 		return Addresses{}, false
 	}

@@ -52,7 +52,7 @@ func TestCommandsUseEmbeddedRunInDirectory(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer lock.Close() //nolint:errcheck // a failed Close does not affect the test
+	defer lock.Close()
 	if err := os.WriteFile(filepath.Join(run, "servers.json"),
 		[]byte(`{"kafka":"`+own+`","postgres":"postgres://rkcy@127.0.0.1:5/rkcy"}`), 0o600); err != nil {
 		t.Fatal(err)

@@ -172,7 +172,7 @@ func emptyTargets(ctx context.Context, app node.Application, cfg platformfile.Co
 
 // confirm prompts the user to type name, and returns an error for any other input.
 func confirm(cmd *cobra.Command, name string) error {
-	if f, ok := cmd.InOrStdin().(*os.File); ok && !term.IsTerminal(int(f.Fd())) { //nolint:gosec // a file descriptor fits in an int
+	if f, ok := cmd.InOrStdin().(*os.File); ok && !term.IsTerminal(int(f.Fd())) {
 		return usagef("standard input is not a terminal; confirm with --yes")
 	}
 	if _, err := terminal.Fprintf(cmd.OutOrStdout(), "Type %s to confirm the deletion: ", name); err != nil {

@@ -63,7 +63,7 @@ func runChildren(ctx context.Context, s serveConfig, errOut io.Writer) error {
 	}
 	if err := s.announce(at); err != nil {
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // an interrupt is not an error
+			return nil
 		}
 		return err
 	}

@@ -338,7 +338,7 @@ func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]lo
 		var timeout time.Duration
 		if len(records) == 0 {
 			if ctx.Err() != nil {
-				return nil, nil //nolint:nilerr // the caller checks ctx
+				return nil, nil // the caller checks ctx
 			}
 			timeout = max(time.Until(deadline), 0)
 		}

@@ -73,5 +73,5 @@ func parseMetadata(metadata any) (generation int32, ids string, ok bool) {
 	if !ok || len(raw) < 4 {
 		return 0, "", false
 	}
-	return int32(binary.NativeEndian.Uint32(raw)), string(raw[4:]), true //nolint:gosec // the generation is signed
+	return int32(binary.NativeEndian.Uint32(raw)), string(raw[4:]), true // the generation is signed
 }

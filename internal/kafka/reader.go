@@ -269,7 +269,7 @@ func (r *Reader) Follow(ctx context.Context, tp logrecord.TopicPartition, from i
 		// lacks.
 		from = p.follow(ctx, r, tp, from, start, deliver)
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // cancellation is not an error
+			return nil // cancellation is not an error
 		}
 		if r.follower == nil {
 			r.cfg.Bootstrap = r.cfg.knownBrokers()

@@ -31,7 +31,7 @@ func (r Retention) Apply(ctx context.Context, admin *Admin, before time.Time) er
 	}
 	tps := make([]logrecord.TopicPartition, r.Partitions)
 	for i := range tps {
-		tps[i] = logrecord.TopicPartition{Topic: r.Topic, Partition: int32(i)} //nolint:gosec // the value is below Partitions
+		tps[i] = logrecord.TopicPartition{Topic: r.Topic, Partition: int32(i)} // the value is below Partitions
 	}
 	ends, err := admin.OffsetsSince(ctx, tps, before)
 	if err != nil {

@@ -47,7 +47,6 @@ func TestSharedReaderServesConcurrentReads(t *testing.T) {
 		for _, span := range [][2]int64{{kafka.OffsetBeginning, 8}, {1, 5}, {4, 6}, {7, 8}} {
 			g.Go(func() error {
 				var got []string
-				//nolint:gosec // too small to overflow
 				_, err := r.ReadUntil(ctx, b.tp(int32(p)), span[0], span[1], func(rec logrecord.Record) error {
 					got = append(got, string(rec.Value))
 					return nil

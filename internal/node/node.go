@@ -124,7 +124,7 @@ func (n *Node) Run(ctx context.Context) error {
 	state, err := n.readState(ctx)
 	if err != nil {
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // cancellation by the caller is not an error
+			return nil // cancellation by the caller is not an error
 		}
 		return fmt.Errorf("start: %w", err)
 	}

@@ -62,7 +62,6 @@ func (e *edgeRole) callers(limit int) *adminv1.ListCallersResponse {
 	out := &adminv1.ListCallersResponse{Edges: []*adminv1.EdgeTraffic{e.gateway.Traffic()}}
 	for _, u := range e.gateway.Admission().Busiest(limit) {
 		out.Callers = append(out.Callers, &adminv1.CallerUse{
-			//nolint:gosec // the value is too small to overflow
 			Caller: u.Caller, Limit: u.Limit, InFlight: int32(u.InFlight), Requests: int32(u.Requests),
 			Rejected: int32(u.Rejected), BudgetUsed: int32(u.BudgetUsed),
 		})

@@ -245,7 +245,7 @@ func (p *Processor) load(ctx context.Context, concern string, keys []string, del
 		return engine.Rows{Instances: found, Deleted: deleted}
 	}
 	// One unreadable row must not fail the other instances of its load. That is possible only if every error names its row.
-	joined, ok := err.(interface{ Unwrap() []error }) //nolint:errorlint // only a top-level errors.Join has per-row errors
+	joined, ok := err.(interface{ Unwrap() []error }) // only a top-level errors.Join has per-row errors
 	hasNoKey := func(err error) bool { return keyOf(err) == "" }
 	if !ok || found == nil || slices.ContainsFunc(joined.Unwrap(), hasNoKey) {
 		return engine.Rows{Err: loadError(p.cfg.Logger, concern, len(keys), err)}

@@ -30,7 +30,6 @@ type submission struct {
 	settled atomic.Bool
 }
 
-//nolint:forcetypeassert // Submit sets Tag to a *submission
 func submissionOf(s *engine.Submission) *submission { return s.Tag.(*submission) }
 
 // decline finishes submissions with txnstate.ErrNotTaken, which makes their senders send the records

@@ -43,7 +43,7 @@ type commandTelemetry struct {
 // newProcessorTelemetry returns nil if cfg enables neither metrics nor tracing.
 func newProcessorTelemetry(cfg Config, served map[string]*engine.Concern) (*processorTelemetry, error) {
 	if cfg.MeterProvider == nil && cfg.TracerProvider == nil {
-		return nil, nil //nolint:nilnil // a nil *processorTelemetry is valid
+		return nil, nil
 	}
 	i := telemetry.New(cfg.MeterProvider)
 	t := &processorTelemetry{

@@ -446,7 +446,7 @@ func (w *worker) finishCommit(r commitResult) {
 		return
 	}
 	w.status.counts.Commits++
-	w.status.counts.Records += uint64(r.records) //nolint:gosec // the value is never negative
+	w.status.counts.Records += uint64(r.records)
 	// External calls start only now. Otherwise a customer could be charged for a step that was never committed.
 	w.calls.start(w.engine.Committed())
 }

@@ -22,7 +22,7 @@ func RerunAlone(t *testing.T) bool {
 		t.Fatal(err)
 	}
 	pattern := "^" + strings.ReplaceAll(regexp.QuoteMeta(t.Name()), "/", "$/^") + "$"
-	cmd := exec.CommandContext(t.Context(), program, "-test.v", "-test.run="+pattern) //nolint:gosec // runs this same executable
+	cmd := exec.CommandContext(t.Context(), program, "-test.v", "-test.run="+pattern)
 	cmd.Env = append(os.Environ(), variable+"=true")
 	// A pattern that matches no test would succeed too.
 	if out, err := cmd.CombinedOutput(); err != nil || !bytes.Contains(out, []byte("--- PASS: "+t.Name())) {

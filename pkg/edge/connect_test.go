@@ -144,7 +144,7 @@ func (r *running) plain(method, path, body string, headers ...string) answer {
 
 // framed returns a message with the prefix that streams and gRPC-Web use.
 func framed(message string) string {
-	return string(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message)))) + message //nolint:gosec // the messages are small
+	return string(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message)))) + message
 }
 
 const (

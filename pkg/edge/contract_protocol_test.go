@@ -269,7 +269,7 @@ func askHTTP(ctx context.Context, s *running, a ask) (told, error) {
 	for name, v := range a.headers() {
 		headers = append(headers, name, v)
 	}
-	res, text, err := s.send(ctx, method, path, body, a, headers...) //nolint:bodyclose // send has already closed the body
+	res, text, err := s.send(ctx, method, path, body, a, headers...)
 	if err != nil {
 		return told{}, err
 	}

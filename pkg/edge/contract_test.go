@@ -45,14 +45,13 @@ func TestContract(t *testing.T) {
 			if err != nil {
 				return nil, err
 			}
-			//nolint:gosec // the value is too small to overflow
 			return nil, fmt.Errorf("wrapped: %w", txn.Errorf(errcode.Code(n), "no way").With(errdetail.Concern, "Player"))
 		case in.GetId() == "panic":
 			panic("secret")
 		case in.GetId() == "mistake":
 			return nil, errors.New("secret")
 		case in.GetId() == "nothing":
-			return nil, nil //nolint:nilnil // the test needs a handler that returns nil, nil
+			return nil, nil
 		case in.GetId() == "wait":
 			<-ctx.Done()
 			return nil, txn.Errorf(errcode.DeadlineExceeded, "too late").With(errdetail.TxnID, "t-1")
@@ -201,7 +200,7 @@ func TestInternalMethods(t *testing.T) {
 		"Echo": codes.OK, "Secret": codes.PermissionDenied, "SecretWatch": codes.PermissionDenied, "Watch": codes.Unimplemented,
 	} {
 		ws.send(request(envelope(t, ws.codec, name, "lab.edge.v1.Lab/"+name, wrapperspb.String("x"))))
-		if a := ws.answer(); codes.Code(a.GetError().GetCode()) != want { //nolint:gosec // the value is too small to overflow
+		if a := ws.answer(); codes.Code(a.GetError().GetCode()) != want {
 			t.Errorf("%s: %v", name, a)
 		}
 	}

@@ -242,8 +242,7 @@ func TestOpenAPI(t *testing.T) {
 func TestPanicsAndNilResponsesAreInternalErrors(t *testing.T) {
 	var l logs
 	f := &fake{
-		read: func(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) { panic("secret cause") },
-		//nolint:nilnil // the test needs a handler that returns nil, nil
+		read:   func(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) { panic("secret cause") },
 		create: func(context.Context, *rpgv1.CreatePlayerRequest) (*rpgv1.Player, error) { return nil, nil },
 	}
 	s := start(t, edge.Config{Logger: l.logger()}, f)

@@ -171,7 +171,6 @@ func TestSocketInFlight(t *testing.T) {
 	for i := range 3 {
 		ws.send(read(t, ws.codec, strconv.Itoa(i), "p"))
 	}
-	//nolint:gosec // the value is too small to overflow
 	if a := ws.answer(); a.GetRequestId() != "2" || codes.Code(a.GetError().GetCode()) != codes.ResourceExhausted {
 		t.Errorf("%v", a)
 	}

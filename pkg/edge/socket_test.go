@@ -42,7 +42,6 @@ func (r *running) open(codec frame.Codec, headers ...string) (*socket, *http.Res
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	//nolint:bodyclose // websocket.Dial closes the response body
 	ws, res, err := websocket.Dial(ctx, "ws://"+r.HTTPAddr()+edge.SocketPath, &websocket.DialOptions{
 		HTTPClient: r.web, HTTPHeader: header, Subprotocols: []string{codec.String()},
 	})
@@ -267,7 +266,6 @@ func TestBadFrames(t *testing.T) {
 	} {
 		c.ws.sendRaw([]byte(c.data))
 		a := c.ws.answer()
-		//nolint:gosec // the value is too small to overflow
 		if codes.Code(a.GetError().GetCode()) != c.code || a.GetRequestId() != c.id || len(a.GetError().GetDetails()) == 0 {
 			t.Errorf("%s: %v", name, a)
 		}
@@ -295,7 +293,7 @@ func TestSocketIDInUse(t *testing.T) {
 	ws.send(read(t, ws.codec, "1", "p"))
 	<-b.entered
 	ws.send(read(t, ws.codec, "1", "p"))
-	if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.AlreadyExists { //nolint:gosec // the value is too small to overflow
+	if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.AlreadyExists {
 		t.Errorf("second: %v", a)
 	}
 	close(b.release)
@@ -400,7 +398,7 @@ func TestSocketDrain(t *testing.T) {
 		id := time.Duration(i).String()
 		busy.send(request(envelope(t, busy.codec, id, rpgv1.RpgService_CreatePlayer_FullMethodName, &rpgv1.CreatePlayerRequest{})))
 		a := busy.answer()
-		refused = codes.Code(a.GetError().GetCode()) == codes.Unavailable //nolint:gosec // the value is too small to overflow
+		refused = codes.Code(a.GetError().GetCode()) == codes.Unavailable
 		if a.GetRequestId() != id {
 			t.Fatalf("while draining: %v", a)
 		}
@@ -471,7 +469,7 @@ func TestEnvelopeTimeout(t *testing.T) {
 	f := read(t, ws.codec, "1", "p")
 	f.GetRequests()[0].Timeout = durationpb.New(20 * time.Millisecond)
 	ws.send(f)
-	if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.DeadlineExceeded { //nolint:gosec // the value is too small to overflow
+	if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.DeadlineExceeded {
 		t.Errorf("%v", a)
 	}
 }

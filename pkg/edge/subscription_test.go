@@ -180,7 +180,7 @@ func (r *running) watchHTTP(in string) watcher {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	res, err := (&http.Client{Transport: r.web.Transport}).Do(req) //nolint:bodyclose // the body is closed when the test ends
+	res, err := (&http.Client{Transport: r.web.Transport}).Do(req)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -342,7 +342,6 @@ func TestSubscriptionLimits(t *testing.T) {
 		testkit.Until(t, "subscriptions end", func() bool { return s.Status().Subscriptions == 0 })
 		if name == "websocket" {
 			for range 2 { // the final responses of the watches
-				//nolint:gosec // status codes are small and never negative
 				if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.Canceled {
 					t.Errorf("%v", a)
 				}
@@ -449,7 +448,6 @@ func TestInvalidSubscriptionIsRejected(t *testing.T) {
 		"a body":     {Method: watchName, RequestId: "1", Body: []byte(`{"x":1}`)},
 	} {
 		ws.send(request(e))
-		//nolint:gosec // status codes are small and never negative
 		if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.InvalidArgument {
 			t.Errorf("%s: %v", what, a)
 		}
@@ -463,7 +461,6 @@ func TestInvalidSubscriptionIsRejected(t *testing.T) {
 	ws.send(request(&edgev1.Envelope{
 		Method: watchName, RequestId: "1", Timeout: durationpb.New(50 * time.Millisecond), Body: []byte(`"0 on"`),
 	}))
-	//nolint:gosec // status codes are small and never negative
 	if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.DeadlineExceeded {
 		t.Errorf("deadline: %v", a)
 	}

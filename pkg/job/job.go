@@ -28,7 +28,7 @@ func New[M proto.Message](name string, do func(tx txn.Tx, instance M) error) Def
 	var none M
 	return Definition{
 		Name: name, Message: none.ProtoReflect().Descriptor().FullName(),
-		Do: func(tx txn.Tx, m proto.Message) error { return do(tx, m.(M)) }, //nolint:forcetypeassert // Message selects the Concern
+		Do: func(tx txn.Tx, m proto.Message) error { return do(tx, m.(M)) },
 	}
 }
 

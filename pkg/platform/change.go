@@ -76,7 +76,7 @@ func OnChange[M proto.Message](name string, do func(context.Context, Change[M]) 
 		}
 		m := message.New().Interface()
 		err := codec.Unmarshal(raw, m)
-		return m.(M), err //nolint:forcetypeassert // created from the type of M
+		return m.(M), err
 	}
 	return ChangeHandler{Name: name, Message: message.Descriptor().FullName(), Do: func(ctx context.Context, c *rkcyv1.Change) (err error) {
 		id, err := txnstate.IDFromBytes(c.GetTxnId())

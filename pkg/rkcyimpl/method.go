@@ -26,7 +26,7 @@ type Method struct {
 // NewMethod returns the Method whose transactions come from step.
 func NewMethod[In, Out proto.Message](step func(In) (txn.TypedStep[Out], error), verbatim bool) Method {
 	return Method{Verbatim: verbatim, Step: func(request proto.Message) (txn.Step, error) {
-		s, err := step(request.(In)) //nolint:forcetypeassert // an edge decodes the method's input type
+		s, err := step(request.(In))
 		return s.Final().Step, err
 	}}
 }

@@ -167,7 +167,6 @@ func (r indexRange[K, M, B]) scan(n int) func() (*rkcyv1.IndexKeys, error) {
 	}
 	r = r.pastCursor()
 	return txn.Call(r.tx, indextree.Scan(r.source.Index, r.value, &rkcyv1.IndexScan{
-		//nolint:gosec // neither is negative
 		From: r.from, To: r.to, Descending: r.reverse, Skip: uint64(r.skip), Limit: uint32(min(n, r.limit)),
 	})).Get
 }
@@ -176,7 +175,7 @@ func (r indexRange[K, M, B]) Count() txn.Future[int] {
 	get, limit := r.scan(0), r.limit
 	return txn.NewFuture(func() (int, error) {
 		found, err := get()
-		return min(int(found.GetCount()), limit), err //nolint:gosec // no list is that long
+		return min(int(found.GetCount()), limit), err
 	})
 }
 
@@ -246,7 +245,7 @@ func (r indexRange[K, M, B]) Rank(key K) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	rank := int(found.GetCount()) - 1 - r.skip //nolint:gosec // no list is that long
+	rank := int(found.GetCount()) - 1 - r.skip
 	if !slices.Contains(found.GetKeys(), at.GetKey()) || rank < 0 || rank >= r.limit {
 		return 0, txn.Errorf(errcode.NotFound, "%s %q is not in this range of index %s", r.source.Concern, at.GetKey(), r.source.Index)
 	}

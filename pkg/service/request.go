@@ -66,5 +66,5 @@ func withString[M proto.Message](instance M, field protoreflect.FieldDescriptor,
 	out := instance.ProtoReflect().New()
 	proto.Merge(out.Interface(), instance)
 	out.Set(field, protoreflect.ValueOfString(value))
-	return out.Interface().(M) //nolint:forcetypeassert // New returns the receiver's type
+	return out.Interface().(M)
 }

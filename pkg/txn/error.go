@@ -27,7 +27,7 @@ type Error struct {
 func Errorf(code errcode.Code, format string, args ...any) *Error {
 	err := fmt.Errorf(format, args...)
 	cause := errors.Unwrap(err)
-	if several, ok := err.(interface{ Unwrap() []error }); ok { //nolint:errorlint // fmt.Errorf returns this type for several %w
+	if several, ok := err.(interface{ Unwrap() []error }); ok {
 		cause = errors.Join(several.Unwrap()...)
 	}
 	return &Error{Code: code, Message: err.Error(), cause: cause}

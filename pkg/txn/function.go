@@ -35,14 +35,13 @@ func NewFunction[I, R proto.Message](name string, run func(Tx, I) (R, error)) Fu
 		Name:      name,
 		NewInput:  func() proto.Message { return newMessage[I]() },
 		NewResult: func() proto.Message { return newMessage[R]() },
-		//nolint:forcetypeassert // NewInput returns an I
-		Run: func(tx Tx, in proto.Message) (proto.Message, error) { return run(tx, in.(I)) },
+		Run:       func(tx Tx, in proto.Message) (proto.Message, error) { return run(tx, in.(I)) },
 	}
 }
 
 // NewSaga is like [NewFunction], but returns a saga function.
 func NewSaga[I, R proto.Message](name string, run func(Saga, I) (R, error)) Function {
-	f := NewFunction(name, func(tx Tx, in I) (R, error) { return run(tx.(Saga), in) }) //nolint:forcetypeassert // see Function.Run
+	f := NewFunction(name, func(tx Tx, in I) (R, error) { return run(tx.(Saga), in) })
 	f.Saga = true
 	return f
 }
@@ -59,5 +58,5 @@ func Invoke[R proto.Message](f Function, in proto.Message) TypedStep[R] {
 
 func newMessage[M proto.Message]() M {
 	var none M
-	return none.ProtoReflect().New().Interface().(M) //nolint:forcetypeassert // New returns the receiver's type
+	return none.ProtoReflect().New().Interface().(M)
 }

@@ -165,7 +165,7 @@ func decode[R any](raw []byte, err error, newResult func() R) (none R, _ error) 
 		return none, err
 	}
 	out := newResult()
-	message := any(out).(proto.Message) //nolint:forcetypeassert // newResult comes from a TypedStep
+	message := any(out).(proto.Message)
 	if err := codec.UnmarshalNew(raw, message); err != nil {
 		return none, Errorf(errcode.Internal, "the result is not a %s: %w", message.ProtoReflect().Descriptor().FullName(), err)
 	}

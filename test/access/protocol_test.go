@@ -300,7 +300,7 @@ func sendSocket(ctx context.Context, w *world, c *call) error {
 	} else if err != nil {
 		return err
 	}
-	defer ws.CloseNow() //nolint:errcheck // the call has ended
+	defer ws.CloseNow()
 	ws.SetReadLimit(-1)
 	e := &edgev1.Envelope{RequestId: "1", Method: c.path(), Accepted: c.accepted}
 	e.Body, err = proto.Marshal(c.request)

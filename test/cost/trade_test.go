@@ -159,7 +159,7 @@ func must(t *testing.T, err error) {
 // startNode starts the child process. It returns the node's address, and a function that sends it a line; see serve.
 func startNode(t *testing.T, bootstrap, dsn string, intercept bool) (addr string, ask func(line string) (objects, bytes int64)) {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), os.Args[0]) //nolint:gosec // runs this same executable
+	cmd := exec.CommandContext(t.Context(), os.Args[0])
 	cmd.Env = append(os.Environ(), envBootstrap+"="+bootstrap, envDSN+"="+dsn, envIntercept+"="+strconv.FormatBool(intercept))
 	cmd.Stderr = t.Output()
 	in, err := cmd.StdinPipe()
@@ -274,10 +274,9 @@ func testTrade(ctx context.Context, t *testing.T, r *rig, allocations, heapBytes
 	// trade runs n trades, and waits until the database has them.
 	trade := func(n int) {
 		concurrently(t, n, func(int) error {
-			lhs := rand.N(characters) //nolint:gosec // the pairs need not be secret
+			lhs := rand.N(characters)
 			_, err := game.Trade(ctx, &rpgv1.TradeRequest{
 				Lhs: &rpgv1.TradeSide{CharacterId: id(lhs), Currency: &rpgv1.Currency{Gold: 5}},
-				//nolint:gosec // likewise
 				Rhs: &rpgv1.TradeSide{CharacterId: id(lhs + 1 + rand.N(characters-1)), Currency: &rpgv1.Currency{Faction_0: 3}},
 			})
 			return err

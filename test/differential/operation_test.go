@@ -130,7 +130,7 @@ func fieldValue(fd protoreflect.FieldDescriptor, s string) protoreflect.Value {
 	case protoreflect.BoolKind:
 		return protoreflect.ValueOfBool(s == "true")
 	case protoreflect.Int32Kind:
-		return protoreflect.ValueOfInt32(int32(must(strconv.ParseInt(s, 10, 32)))) //nolint:gosec // the value has 32 bits
+		return protoreflect.ValueOfInt32(int32(must(strconv.ParseInt(s, 10, 32))))
 	case protoreflect.Int64Kind:
 		return protoreflect.ValueOfInt64(must(strconv.ParseInt(s, 10, 64)))
 	case protoreflect.FloatKind:
@@ -143,7 +143,7 @@ func fieldValue(fd protoreflect.FieldDescriptor, s string) protoreflect.Value {
 		// The compiled schema has its own descriptor of Timestamp, so a row with the generated type could not be cloned.
 		at, stamp, fields := must(time.Parse(time.RFC3339, s)), dynamicpb.NewMessage(fd.Message()), fd.Message().Fields()
 		stamp.Set(fields.ByName("seconds"), protoreflect.ValueOfInt64(at.Unix()))
-		stamp.Set(fields.ByName("nanos"), protoreflect.ValueOfInt32(int32(at.Nanosecond()))) //nolint:gosec // it is below 1e9
+		stamp.Set(fields.ByName("nanos"), protoreflect.ValueOfInt32(int32(at.Nanosecond())))
 		return protoreflect.ValueOfMessage(stamp)
 	}
 	return protoreflect.ValueOfString(s)

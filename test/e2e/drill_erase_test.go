@@ -74,7 +74,7 @@ func (d *drill) topicsWithPersonal(admin *kafka.Admin) []string {
 	d.t.Helper()
 	var tps []logrecord.TopicPartition
 	for topic, n := range d.topics() {
-		for i := range int32(n) { //nolint:gosec // a partition count fits in an int32
+		for i := range int32(n) {
 			tps = append(tps, logrecord.TopicPartition{Topic: topic, Partition: i})
 		}
 	}

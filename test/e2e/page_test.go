@@ -233,7 +233,7 @@ func (f *fleet) killDuring(method string, at moment, p *gamePage, button string)
 // gamePage is the game's page in a browser of its own.
 type gamePage struct {
 	t   *testing.T
-	ctx context.Context //nolint:containedctx // identifies the browser
+	ctx context.Context
 }
 
 func (f *fleet) signIn(name string) *gamePage {

@@ -120,7 +120,7 @@ func newEmbedded(t testing.TB) *system {
 func reachableDir(t testing.TB) string {
 	t.Helper()
 	dir := t.TempDir()
-	if err := os.Chmod(filepath.Dir(dir), 0o711); err != nil { //nolint:gosec // the directory is temporary and holds nothing secret
+	if err := os.Chmod(filepath.Dir(dir), 0o711); err != nil {
 		t.Fatal(err)
 	}
 	return filepath.Join(dir, "data")

@@ -163,7 +163,7 @@ func (s *system) characters() (map[string]row, error) {
 		if err := protojson.Unmarshal(currency, c); err != nil {
 			return err
 		}
-		out[id] = row{balanceOf(c), uint64(version)} //nolint:gosec // the value is never negative
+		out[id] = row{balanceOf(c), uint64(version)}
 		return nil
 	})
 	return out, err

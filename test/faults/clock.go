@@ -44,7 +44,7 @@ func clockFrom(file string) func() time.Time {
 	}
 	var wrong atomic.Int64
 	look := func() {
-		text, err := os.ReadFile(file) //nolint:gosec // the test chooses the path
+		text, err := os.ReadFile(file)
 		if err != nil {
 			return
 		}

@@ -225,7 +225,7 @@ func (c *kafkaConn) answers() {
 		if err != nil || len(frame) < 4 {
 			return
 		}
-		id := int32(binary.BigEndian.Uint32(frame)) //nolint:gosec // the conversion only reinterprets the bits
+		id := int32(binary.BigEndian.Uint32(frame))
 		c.mu.Lock()
 		r := c.flying[id]
 		delete(c.flying, id)
@@ -272,7 +272,7 @@ func notLeaderResponse(r *request) []byte {
 		}
 		response.Topics = append(response.Topics, topic)
 	}
-	header := binary.BigEndian.AppendUint32(nil, uint32(r.id)) //nolint:gosec // the conversion only reinterprets the bits
+	header := binary.BigEndian.AppendUint32(nil, uint32(r.id))
 	if response.IsFlexible() {
 		header = append(header, 0) // no tags
 	}
@@ -285,16 +285,16 @@ func decodeRequest(frame []byte) (*request, error) {
 		return nil, fmt.Errorf("the request has %d bytes, but its header alone needs 10", len(frame))
 	}
 	r := &request{
-		key:     kmsg.Key(binary.BigEndian.Uint16(frame)),                //nolint:gosec // the conversion only reinterprets the bits
-		version: int16(binary.BigEndian.Uint16(frame[2:])),               //nolint:gosec // the conversion only reinterprets the bits
-		id:      int32(binary.BigEndian.Uint32(frame[4:])), frame: frame, //nolint:gosec // the conversion only reinterprets the bits
+		key:     kmsg.Key(binary.BigEndian.Uint16(frame)),
+		version: int16(binary.BigEndian.Uint16(frame[2:])),
+		id:      int32(binary.BigEndian.Uint32(frame[4:])), frame: frame,
 	}
 	if r.key != kmsg.Produce {
 		return r, nil
 	}
 	body := &kmsg.ProduceRequest{Version: r.version}
 	rest := frame[8:]
-	n := int(int16(binary.BigEndian.Uint16(rest))) //nolint:gosec // the conversion only reinterprets the bits
+	n := int(int16(binary.BigEndian.Uint16(rest)))
 	rest = rest[2:]
 	if n > len(rest) {
 		return nil, fmt.Errorf("the request declares a client ID of %d bytes, but only %d bytes remain", n, len(rest))
@@ -410,7 +410,7 @@ func readFrame(r io.Reader) ([]byte, error) {
 
 func writeFrame(w io.Writer, frame []byte) error {
 	out := make([]byte, 4, 4+len(frame))
-	binary.BigEndian.PutUint32(out, uint32(len(frame))) //nolint:gosec // the value is below 200 MiB
+	binary.BigEndian.PutUint32(out, uint32(len(frame))) // the value is below 200 MiB
 	_, err := w.Write(append(out, frame...))
 	return err
 }

@@ -104,7 +104,7 @@ func (u *usage) check(from float64) error {
 
 // usage.check reports steady growth, but accepts noisy or declining measurements.
 func TestTrendFindsGrowth(t *testing.T) {
-	rng := rand.New(rand.NewPCG(1, 2)) //nolint:gosec // a fixed seed makes the run reproducible
+	rng := rand.New(rand.NewPCG(1, 2))
 	series := func(slope, noise float64) error {
 		u := &usage{what: "x", allowance: allowance{5, 0.1}}
 		for i := range 60 {
@@ -297,7 +297,7 @@ func (a *arena) checkMoves(ok, unknown int64) {
 				t.Fatalf("%s/%s: %v", c, key, err)
 			}
 			sum += n
-			versions[c] += int64(change.GetAfter().GetVersion()) - 1 //nolint:gosec // the value is far below 2^63
+			versions[c] += int64(change.GetAfter().GetVersion()) - 1
 		}
 	}
 	if want := int64(2 * perConcern * purse); sum != want {

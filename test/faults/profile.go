@@ -41,7 +41,7 @@ func profileFile(dir string, pid, n int) string {
 
 // writeHeap writes a heap profile to file atomically.
 func writeHeap(file string) error {
-	f, err := os.Create(file + ".part") //nolint:gosec // the test chooses the path
+	f, err := os.Create(file + ".part")
 	if err != nil {
 		return err
 	}

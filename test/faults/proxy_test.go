@@ -35,7 +35,7 @@ func TestCutLinkDelaysDataUntilHealed(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer p.close()
-	c, err := net.Dial("tcp", p.addr()) //nolint:noctx // a loopback connection needs no timeout
+	c, err := net.Dial("tcp", p.addr())
 	if err != nil {
 		t.Fatal(err)
 	}

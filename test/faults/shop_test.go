@@ -137,7 +137,7 @@ func openShop(t *testing.T) *shopper {
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	program, file := childproc.Build(t, "examples/shop"), filepath.Join(t.TempDir(), "platform.yaml")
 	command := func(args ...string) *exec.Cmd {
-		cmd := exec.Command(program, append(args, "-f", file)...) //nolint:noctx,gosec // the test builds the command, and stops the process
+		cmd := exec.Command(program, append(args, "-f", file)...)
 		cmd.Env = append(os.Environ(), "RKCY_KAFKA_BOOTSTRAP="+kafka, "RKCY_POSTGRES_DSN="+dsn, "SHOP_PARTNERS="+server.URL)
 		return cmd
 	}

@@ -28,13 +28,11 @@ func buildRevision(t *testing.T, commit string) string {
 		t.Fatal(err)
 	}
 	archive := filepath.Join(dir, "source.tar")
-	//nolint:gosec // the person running the test chooses the commit
 	export := exec.CommandContext(t.Context(), "git", "archive", "-o", archive, commit)
 	export.Dir = strings.TrimSpace(string(root))
 	run(export)
-	run(exec.CommandContext(t.Context(), "tar", "-x", "-f", archive, "-C", dir)) //nolint:gosec // the test created dir
+	run(exec.CommandContext(t.Context(), "tar", "-x", "-f", archive, "-C", dir))
 	program := filepath.Join(dir, "previous.test")
-	//nolint:gosec // the test created dir
 	build := exec.CommandContext(t.Context(), "go", "test", "-C", "test", "-c", "-o", program, "./faults")
 	build.Dir = dir
 	run(build)

@@ -357,7 +357,7 @@ func (a *arena) compareRows(f *feed, prefix string) error {
 		if _, err := pgx.ForEachRow(rows, []any{&id, &text, &version}, func() error {
 			found++
 			want := f.last[isolation.Object{Concern: c, Key: id}]
-			if got := (row{text, uint64(version)}); got != want { //nolint:gosec // the value is never negative
+			if got := (row{text, uint64(version)}); got != want {
 				return fmt.Errorf("row %s/%s has version %d and entries %q, but the change feed has version %d and entries %q",
 					c, id, got.version, tail(got.entries), want.version, tail(want.entries))
 			}

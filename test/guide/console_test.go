@@ -43,7 +43,7 @@ func runWith(t *testing.T, example string, args, env []string) *game {
 	t.Helper()
 	dir := t.TempDir()
 	// PostgreSQL runs as another user, which needs to traverse this directory.
-	if err := os.Chmod(filepath.Dir(dir), 0o711); err != nil { //nolint:gosec // the directory is temporary and holds nothing secret
+	if err := os.Chmod(filepath.Dir(dir), 0o711); err != nil {
 		t.Fatal(err)
 	}
 	program := filepath.Join(dir, "build", "bin", example)
@@ -69,7 +69,7 @@ func runWith(t *testing.T, example string, args, env []string) *game {
 func serve(t *testing.T, dir string, env []string, command ...string) (at struct{ HTTP, GRPC, Kafka, Postgres string }) {
 	t.Helper()
 	ready := filepath.Join(t.TempDir(), "ready.json")
-	cmd := exec.Command(command[0], append(command[1:], //nolint:gosec,noctx // the test builds the command, and interrupts it below
+	cmd := exec.Command(command[0], append(command[1:],
 		"--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--ready-file", ready)...)
 	cmd.Dir = dir
 	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), env...), t.Output(), t.Output()

@@ -232,7 +232,7 @@ func TestDocumentedMutationsStillApply(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			cmd := exec.Command("sed", part[1]) //nolint:gosec // the script comes from our own guide
+			cmd := exec.Command("sed", part[1])
 			cmd.Stdin = bytes.NewReader(raw)
 			if out, err := cmd.CombinedOutput(); err != nil || bytes.Equal(out, raw) {
 				t.Errorf("%s: changes nothing, %v", line, err)

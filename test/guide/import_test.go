@@ -73,7 +73,7 @@ var purchase = txn.NewFunction("shop.Purchase", func(tx txn.Tx, in *shop.Purchas
 })
 
 func buy(ctx context.Context, runner txn.Runner, customer, product, pieces int) error {
-	order := &shop.Order{Pieces: int32(pieces), Cents: int64(10 * pieces)} //nolint:gosec // the value is too small to overflow
+	order := &shop.Order{Pieces: int32(pieces), Cents: int64(10 * pieces)}
 	_, err := txn.Do(ctx, runner, txn.Invoke[*shop.Wallet](purchase,
 		&shop.Purchase{StockId: fmt.Sprint(product), WalletId: fmt.Sprint(customer), Order: order}))
 	return err
@@ -136,7 +136,7 @@ func TestImportedShop(t *testing.T) {
 	defer stop()
 	for customer := 1; customer <= customers; customer++ {
 		all.Go(func() {
-			r := rand.New(rand.NewPCG(1, uint64(customer))) //nolint:gosec // customer is between 1 and 20
+			r := rand.New(rand.NewPCG(1, uint64(customer)))
 			for ctx.Err() == nil {
 				product, pieces := r.IntN(products)+1, r.IntN(3)+1
 				cutOver.RLock()

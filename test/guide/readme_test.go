@@ -71,7 +71,7 @@ func TestReadmeCommands(t *testing.T) {
 				command, want = strings.TrimSuffix(command, "ID")+txn.NewID().String(), 3
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-			cmd := exec.CommandContext(ctx, "sh", "-c", command) //nolint:gosec // the command comes from our own README
+			cmd := exec.CommandContext(ctx, "sh", "-c", command)
 			cmd.Dir, cmd.Env = root, env
 			out, err := cmd.CombinedOutput()
 			cancel()
@@ -92,7 +92,6 @@ func TestReadmeCommands(t *testing.T) {
 func runOn(t *testing.T, program string, env []string) (grpc string, stop func()) {
 	t.Helper()
 	ready := filepath.Join(t.TempDir(), "ready.json")
-	//nolint:gosec,noctx // the test builds the command, and interrupts it below
 	cmd := exec.Command(program, "run", "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0",
 		"--ready-file", ready)
 	cmd.Env, cmd.Stdout, cmd.Stderr = env, t.Output(), t.Output()

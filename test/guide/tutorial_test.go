@@ -39,7 +39,7 @@ func newApprentice(t *testing.T) *apprentice {
 	home := t.TempDir()
 	// PostgreSQL runs as another user, which needs to traverse these directories.
 	for at := home; at != os.TempDir() && at != "/"; at = filepath.Dir(at) {
-		if err := os.Chmod(at, 0o711); err != nil { //nolint:gosec // the directory is temporary and holds nothing secret
+		if err := os.Chmod(at, 0o711); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -85,7 +85,6 @@ func (a *apprentice) shell(command string) (string, int) {
 // beside starts a command that runs until the test ends, and returns its first line of output.
 func (a *apprentice) beside(command string) string {
 	a.t.Helper()
-	//nolint:gosec,noctx // the command comes from our own tutorial, and is interrupted below
 	cmd := exec.Command("sh", "-c", "exec "+command)
 	cmd.Dir, cmd.Env, cmd.Stderr = a.dir, a.env, a.t.Output()
 	out := must(cmd.StdoutPipe())
@@ -124,7 +123,6 @@ func (a *apprentice) run() (string, int) {
 	ready := filepath.Join(a.home, "ready.json")
 	_ = os.Remove(ready)
 	name := filepath.Base(a.dir)
-	//nolint:gosec,noctx // the test builds the command, and interrupts it below
 	cmd := exec.Command(filepath.Join(a.dir, "build", name), "run", "--embedded",
 		"--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--ready-file", ready)
 	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = a.dir, a.env, a.t.Output(), a.t.Output()

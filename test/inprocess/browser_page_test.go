@@ -266,7 +266,6 @@ func smaller(raw []byte) ([]byte, error) {
 	}
 	counts := map[color.RGBA]int{}
 	size := from.Bounds()
-	//nolint:errcheck // RGBAModel always returns a color.RGBA
 	at := func(x, y int) color.RGBA { return color.RGBAModel.Convert(from.At(x, y)).(color.RGBA) }
 	for y := size.Min.Y; y < size.Max.Y; y++ {
 		for x := size.Min.X; x < size.Max.X; x++ {
@@ -297,7 +296,7 @@ func smaller(raw []byte) ([]byte, error) {
 			c := at(x, y)
 			i, ok := known[c]
 			if !ok {
-				i = uint8(palette.Index(c)) //nolint:gosec // a palette has at most 256 colors
+				i = uint8(palette.Index(c))
 				known[c] = i
 			}
 			to.SetColorIndex(x, y, i)

@@ -42,7 +42,6 @@ func (o *observant) Fund(ctx concern.Context, to *rpgv1.Character, in *rpgv1.Fun
 		o.mixes.Add(1)
 		return nil, txn.Errorf(errcode.Internal, "left is %v, right %v", left, right)
 	}
-	//nolint:gosec // the value is too small to overflow
 	to.Currency = &rpgv1.Currency{Gold: int64(left.GetPartitions()), Faction_0: int64(ctx.ConfigVersion())}
 	return to, nil
 }
@@ -118,7 +117,7 @@ func TestHandlersSeeWholeConfigVersions(t *testing.T) {
 		})
 	}
 	for n := range last {
-		if v := w.replaceQuotas(t, int32(10*(n+1))); v.GetVersion() != uint64(n+1) { //nolint:gosec // the value is too small to overflow
+		if v := w.replaceQuotas(t, int32(10*(n+1))); v.GetVersion() != uint64(n+1) {
 			t.Fatalf("version %d, want %d", v.GetVersion(), n+1)
 		}
 	}

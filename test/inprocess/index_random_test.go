@@ -86,7 +86,7 @@ func scanTickets(tx txn.Tx, q ticketRange) (*rkcyv1.IndexKeys, error) {
 		}
 	}
 	count, err := r.Count().Get()
-	out.Count = uint64(count) //nolint:gosec // a count
+	out.Count = uint64(count)
 	return out, err
 }
 
@@ -120,7 +120,7 @@ func churnTickets(tx txn.Tx, creates *wrapperspb.Int32Value) (*rkcyv1.IndexKeys,
 // Two processors with small caches change deep trees, and one is killed in each round. Scans, counts and ranks then
 // agree with SQL on the indexed table.
 func TestRandomRangesMatchSQL(t *testing.T) {
-	rounds, seed := 4, uint64(time.Now().UnixNano()) //nolint:gosec // any value will do
+	rounds, seed := 4, uint64(time.Now().UnixNano())
 	if testing.Short() {
 		rounds = 1
 	}

@@ -150,7 +150,6 @@ func (w *liveWorld) during(fn func()) {
 		defer stop.Store(true)
 		for i := range liveKeys {
 			writers.Go(func() {
-				//nolint:gosec // a test needs no secure randomness
 				for rng := rand.New(rand.NewPCG(uint64(i), uint64(w.gold.Load()))); !stop.Load(); time.Sleep(5 * time.Millisecond) {
 					w.write(fmt.Sprint("c", i), rng)
 					pace()

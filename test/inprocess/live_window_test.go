@@ -156,7 +156,6 @@ func (m *twinMarket) during(t *testing.T, distance int64, fn func()) {
 	defer stop.Store(true)
 	for range 6 {
 		traders.Go(func() {
-			//nolint:gosec // a test needs no secure randomness
 			for rng := rand.New(rand.NewPCG(rand.Uint64(), 0)); !stop.Load(); time.Sleep(10 * time.Millisecond) {
 				m.trade(t.Context(), rng, distance)
 			}
@@ -237,7 +236,6 @@ func TestLiveWindowsShowWholeTransactionsAndMatchSQL(t *testing.T) {
 	subscribe := func(edges ...*node.Node) {
 		for _, v := range twinWindows() {
 			windows = append(windows, v)
-			//nolint:gosec // it is small
 			in := &edgev1.SubscribeListRequest{
 				Concern: "character", Filter: v.filter, OrderBy: v.orderBy, Limit: uint32(v.limit),
 			}

@@ -96,7 +96,7 @@ func TestRandomProceduresFindUnmarkedIndex(t *testing.T) {
 
 func newShift(t *testing.T, seed int) *shift {
 	t.Helper()
-	rng := rand.New(rand.NewPCG(uint64(seed), 0)) //nolint:gosec // any value will do
+	rng := rand.New(rand.NewPCG(uint64(seed), 0))
 	o := &shift{venue: newVenue(t, 1), rng: rng, releases: []int{1}, newest: 1}
 	for range 20 {
 		o.must(o.change(o.rng))

@@ -219,7 +219,6 @@ func TestSubscriptionMissesNoChangeAfterReconnect(t *testing.T) {
 		}
 		for name, next := range from {
 			e, gold := next()
-			//nolint:gosec // the value is too small to overflow
 			if e.GetKind() != edgev1.InstanceEvent_CHANGED || gold != int64(90-10*i) || e.GetVersion() != uint64(i+2) {
 				t.Errorf("%s: %v %d", name, e, gold)
 			}

@@ -25,7 +25,7 @@ func testUnknownQueryParameters(t *testing.T, w *scene, p *peer) {
 		"/v1/instances/character/c1:subscribe?contents=VERSION":             {400, `(did you mean \"content\"?)`},
 		"/v1/nothing?x=1": {404, "nothing is served"},
 	} {
-		res, err := http.Get(p.http + path) //nolint:noctx // the test's own timeout is enough
+		res, err := http.Get(p.http + path)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -35,7 +35,6 @@ func testUnknownQueryParameters(t *testing.T, w *scene, p *peer) {
 			t.Errorf("%s: %d, %v: %s", path, res.StatusCode, err, text)
 		}
 	}
-	//nolint:noctx // the test's own timeout is enough
 	res, err := http.Post(p.http+"/v1/characters/c1:fund?gold=5",
 		"application/json", strings.NewReader(`{"currency":{"gold":"5"}}`))
 	if err != nil {

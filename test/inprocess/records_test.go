@@ -158,7 +158,7 @@ func TestWatchRecordsOverWebSocketAndHTTP(t *testing.T) {
 		p.stop()
 	}()
 	f := next()
-	for ; f.Response == nil; f = next() { //nolint:revive // skips frames that were already in transit
+	for ; f.Response == nil; f = next() {
 	}
 	if f.Response.Error == nil || len(f.Response.Error.Details) == 0 || f.Response.Error.Details[0].Reason != errreason.Reconnect {
 		t.Errorf("%+v", f.Response)

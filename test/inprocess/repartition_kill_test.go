@@ -97,7 +97,7 @@ func child(t *testing.T, c childConfig) *exec.Cmd {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command(os.Args[0], "-test.run=^TestRepartitionChild$", "-test.v") //nolint:gosec // runs this same executable
+	cmd := exec.Command(os.Args[0], "-test.run=^TestRepartitionChild$", "-test.v")
 	cmd.Env = append(os.Environ(), envChild+"="+string(text))
 	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
 	if err := cmd.Start(); err != nil {
@@ -255,7 +255,7 @@ func (b *bank) historyOf(t *testing.T, w *world, character int, generations uint
 			t.Errorf("change %d has version %d, want %d: %v", i, c.GetVersion(), want, c)
 		}
 	}
-	if h.GetIncomplete() || uint32(len(seen)) != generations { //nolint:gosec // the value is too small to overflow
+	if h.GetIncomplete() || uint32(len(seen)) != generations {
 		t.Errorf("%d changes of the generations %v, incomplete: %v", len(h.GetChanges()), seen, h.GetIncomplete())
 	}
 }

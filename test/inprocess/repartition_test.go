@@ -111,7 +111,7 @@ func pace() {
 // run generates load until ctx is done. It waits for the outcome of each request.
 func (b *bank) run(ctx context.Context, t *testing.T, clients int) {
 	for n := range clients {
-		rng := rand.New(rand.NewPCG(uint64(n), 1)) //nolint:gosec // a fixed seed makes the run reproducible
+		rng := rand.New(rand.NewPCG(uint64(n), 1))
 		b.wg.Go(func() {
 			for ; ctx.Err() == nil; pace() {
 				x, y := rng.IntN(b.characters), rng.IntN(b.characters)

@@ -206,7 +206,7 @@ func TestSourceStallsAtUndecodableBatch(t *testing.T) {
 		}
 		batch.MaxTimestamp = time.Now().UnixMilli() // otherwise the batch expires at once
 		raw := batch.AppendTo(nil)
-		binary.BigEndian.PutUint32(raw[lengthEnd-4:], uint32(len(raw)-lengthEnd)) //nolint:gosec // the batch is small
+		binary.BigEndian.PutUint32(raw[lengthEnd-4:], uint32(len(raw)-lengthEnd))
 		binary.BigEndian.PutUint32(raw[checksumEnd-4:], crc32.Checksum(raw[checksumEnd:], crc32.MakeTable(crc32.Castagnoli)))
 		request := kmsg.NewPtrProduceRequest()
 		request.Topics = []kmsg.ProduceRequestTopic{{Topic: w.tp.Topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: raw}}}}

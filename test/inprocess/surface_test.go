@@ -98,15 +98,15 @@ func anyValue(rng *rand.Rand, fd protoreflect.FieldDescriptor, depth int) protor
 	case protoreflect.BoolKind:
 		return protoreflect.ValueOfBool(rng.IntN(2) == 0)
 	case protoreflect.EnumKind:
-		return protoreflect.ValueOfEnum(protoreflect.EnumNumber(rng.IntN(6) - 1)) //nolint:gosec // the value is between -1 and 4
+		return protoreflect.ValueOfEnum(protoreflect.EnumNumber(rng.IntN(6) - 1))
 	case protoreflect.Int32Kind, protoreflect.Sint32Kind, protoreflect.Sfixed32Kind:
-		return protoreflect.ValueOfInt32(int32(number)) //nolint:gosec // any value is acceptable here
+		return protoreflect.ValueOfInt32(int32(number))
 	case protoreflect.Uint32Kind, protoreflect.Fixed32Kind:
-		return protoreflect.ValueOfUint32(uint32(number)) //nolint:gosec // any value is acceptable here
+		return protoreflect.ValueOfUint32(uint32(number))
 	case protoreflect.Int64Kind, protoreflect.Sint64Kind, protoreflect.Sfixed64Kind:
 		return protoreflect.ValueOfInt64(number)
 	case protoreflect.Uint64Kind, protoreflect.Fixed64Kind:
-		return protoreflect.ValueOfUint64(uint64(number)) //nolint:gosec // any value is acceptable here
+		return protoreflect.ValueOfUint64(uint64(number))
 	case protoreflect.FloatKind:
 		return protoreflect.ValueOfFloat32(float32(number))
 	case protoreflect.DoubleKind:
@@ -131,8 +131,8 @@ func FuzzSurface(f *testing.F) {
 		f.Fatalf("%d methods", len(methods))
 	}
 	for i := range methods {
-		f.Add(uint16(i), uint64(i), uint8(0))      //nolint:gosec // the value is too small to overflow
-		f.Add(uint16(i), uint64(i+1000), uint8(3)) //nolint:gosec // the value is too small to overflow
+		f.Add(uint16(i), uint64(i), uint8(0))
+		f.Add(uint16(i), uint64(i+1000), uint8(3))
 	}
 	w := newScene(f)
 	p := w.start(node.AllRoles())
@@ -161,7 +161,7 @@ func FuzzSurface(f *testing.F) {
 	})
 	f.Fuzz(func(t *testing.T, number uint16, seed uint64, flips uint8) {
 		m := methods[int(number)%len(methods)]
-		rng := rand.New(rand.NewPCG(seed, uint64(number))) //nolint:gosec // a fixed seed makes the run reproducible
+		rng := rand.New(rand.NewPCG(seed, uint64(number)))
 		in := anyMessage(rng, m.Input(), 3)
 		raw, err := proto.Marshal(in)
 		if err != nil {

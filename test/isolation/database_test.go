@@ -184,7 +184,7 @@ func load(t *testing.T, clients int, work func(ctx context.Context, client int, 
 	g, ctx := errgroup.WithContext(ctx)
 	for i := range clients {
 		g.Go(func() error {
-			rng := rand.New(rand.NewPCG(*seed, uint64(i))) //nolint:gosec // a fixed seed makes the run reproducible
+			rng := rand.New(rand.NewPCG(*seed, uint64(i)))
 			for range 40 {
 				if err := work(ctx, i, rng); err != nil {
 					return err

@@ -144,7 +144,7 @@ func ReadHistory(r io.Reader) (History, error) {
 	for d := json.NewDecoder(r); ; {
 		var o Operation
 		err := d.Decode(&o)
-		if err == io.EOF { //nolint:errorlint // io.EOF is returned unwrapped
+		if err == io.EOF { // io.EOF is returned unwrapped
 			return h, nil
 		}
 		if err != nil {

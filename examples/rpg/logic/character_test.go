@@ -148,7 +148,7 @@ func anyAmount(r *rand.Rand) int64 {
 	case 1:
 		return math.MinInt64 + r.Int64N(3)
 	case 2:
-		return int64(r.Uint64()) //nolint:gosec // any bits
+		return int64(r.Uint64())
 	default:
 		return r.Int64N(20) - 4
 	}

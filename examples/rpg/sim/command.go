@@ -135,7 +135,7 @@ func (f *flags) run(cmd *cobra.Command) error {
 		return err
 	}
 	if !cmd.Flags().Changed("seed") {
-		f.Seed = uint64(time.Now().UnixNano()) //nolint:gosec // any number will do
+		f.Seed = uint64(time.Now().UnixNano())
 	}
 	if err := f.Validate(); err != nil {
 		return usagef("%w; see %s --help", err, cmd.CommandPath())

@@ -63,7 +63,7 @@ type Fake struct {
 // restarts as a real provider does. The file is created when the first effect is recorded.
 func OpenFake(file string) (*Fake, error) {
 	f := &Fake{file: file, done: map[string]Done{}}
-	data, err := os.ReadFile(file) //nolint:gosec // the user chooses the file
+	data, err := os.ReadFile(file)
 	if err == nil {
 		err = json.Unmarshal(data, &f.done)
 	}

@@ -172,7 +172,7 @@ func Sanitize(mt protoreflect.MessageType, raw []byte) ([]byte, Report, error) {
 // Clone returns a deep copy of m, which may be nil.
 func Clone[T proto.Message](m T) T {
 	if g, ok := any(m).(interface{ CloneMessageVT() proto.Message }); ok {
-		return g.CloneMessageVT().(T) //nolint:forcetypeassert // a copy has the type of its original
+		return g.CloneMessageVT().(T)
 	}
 	c, _ := proto.Clone(m).(T) // fails only for a nil interface
 	return c

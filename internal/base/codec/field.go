@@ -70,7 +70,7 @@ func (w *Writer) Begin(field protowire.Number) (start int) {
 
 // End finishes a nested message by filling in its length prefix.
 func (w *Writer) End(start int) {
-	size := uint64(len(w.Bytes) - start) //nolint:gosec // a length is never negative
+	size := uint64(len(w.Bytes) - start)
 	if more := protowire.SizeVarint(size) - 1; more > 0 {
 		w.Bytes = append(w.Bytes, make([]byte, more)...)
 		copy(w.Bytes[start+more:], w.Bytes[start:])

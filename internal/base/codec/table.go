@@ -124,13 +124,13 @@ func tableOf(md protoreflect.MessageDescriptor) *table {
 		for md := range types {
 			t.reachesAny = t.reachesAny || md.FullName() == anyName
 			for i := range md.Fields().Len() {
-				t.schema += uint32(xxhash.Sum64String(fmt.Sprint(md.FullName(), " ", md.Fields().Get(i).Number()))) //nolint:gosec // a hash
+				t.schema += uint32(xxhash.Sum64String(fmt.Sprint(md.FullName(), " ", md.Fields().Get(i).Number())))
 			}
 		}
 		found = t
 		tables.Store(md, t)
 	}
-	return found.(*table) //nolint:forcetypeassert // the map holds no other type
+	return found.(*table)
 }
 
 // newTable builds the table of a type. seen holds the tables that have been started, since types can be recursive.
@@ -191,7 +191,7 @@ func newField(fd protoreflect.FieldDescriptor) *field {
 	case fd.IsList() && f.kind != kindPacked:
 		f.again = 0
 	case oneof != nil && !oneof.IsSynthetic(): // the runtime writes oneofs last
-		f.rank = int32(protowire.MaxValidNumber) + 1 + int32(oneof.Index()) //nolint:gosec // a type has few oneofs
+		f.rank = int32(protowire.MaxValidNumber) + 1 + int32(oneof.Index())
 	default:
 		f.omitZero = !fd.HasPresence() && !fd.ContainingMessage().IsMapEntry()
 	}

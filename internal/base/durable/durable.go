@@ -29,7 +29,7 @@ func Rename(from, to string) error {
 }
 
 func sync(path string) error {
-	f, err := os.Open(path) //nolint:gosec // the caller chooses the path
+	f, err := os.Open(path)
 	if err != nil {
 		return err
 	}

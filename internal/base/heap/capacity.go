@@ -48,5 +48,5 @@ func (g *Gauge) Live() int {
 func measureLive() int64 {
 	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/stacks:bytes"}}
 	metrics.Read(samples)
-	return int64(samples[0].Value.Uint64() + samples[1].Value.Uint64()) //nolint:gosec // it fits in the address space
+	return int64(samples[0].Value.Uint64() + samples[1].Value.Uint64())
 }

@@ -228,7 +228,7 @@ func (f *File) plain(n ast.Node, depth int) (any, error) {
 	case nil:
 		return nil, errors.New("the value cannot be read")
 	case *ast.NullNode:
-		return nil, nil //nolint:nilnil // nil stands for null
+		return nil, nil // nil stands for null
 	case *ast.StringNode:
 		return node.Value, nil
 	case *ast.LiteralNode:

@@ -11,7 +11,7 @@ var nestedFields sync.Map // protoreflect.MessageDescriptor to []protoreflect.Fi
 
 func nestedOf(d protoreflect.MessageDescriptor) []protoreflect.FieldDescriptor {
 	if known, ok := nestedFields.Load(d); ok {
-		return known.([]protoreflect.FieldDescriptor) //nolint:forcetypeassert // the map holds no other type
+		return known.([]protoreflect.FieldDescriptor)
 	}
 	var fields []protoreflect.FieldDescriptor
 	for i := range d.Fields().Len() {

@@ -47,7 +47,7 @@ func (f *Bloom) MayContain(hash uint64) bool {
 
 // probe returns the position of the ith filter bit for a hash, computed by double hashing.
 func (f *Bloom) probe(hash, i uint64) (word *uint64, mask uint64) {
-	bit, _ := bits.Mul64(hash+i*bits.RotateLeft64(hash, 32), uint64(len(f.words))*64) //nolint:gosec // the value is never negative
+	bit, _ := bits.Mul64(hash+i*bits.RotateLeft64(hash, 32), uint64(len(f.words))*64)
 	return &f.words[bit/64], 1 << (bit % 64)
 }
 

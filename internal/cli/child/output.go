@@ -30,7 +30,7 @@ func NewOutputs(out, errOut io.Writer, format string) *Outputs {
 // hasColor reports whether w is a terminal on which color is allowed.
 func hasColor(w io.Writer) bool {
 	f, ok := w.(*os.File)
-	return ok && os.Getenv("NO_COLOR") == "" && term.IsTerminal(int(f.Fd())) //nolint:gosec // a file descriptor fits in an int
+	return ok && os.Getenv("NO_COLOR") == "" && term.IsTerminal(int(f.Fd()))
 }
 
 // output forwards the output of one child to the shared outputs.

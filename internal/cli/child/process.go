@@ -209,7 +209,7 @@ func (c *Process) run(ctx context.Context) error {
 	// thread alive.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	cmd := exec.Command(c.cfg.Program, c.cfg.Args...) //nolint:gosec,noctx // runs this program, and shuts it down gracefully
+	cmd := exec.Command(c.cfg.Program, c.cfg.Args...)
 	cmd.Args[0] = c.cfg.Name
 	cmd.Env = c.cfg.Env
 	cmd.SysProcAttr = endWithParent()

@@ -142,7 +142,7 @@ printed as a JSON object on its own line.`
 			return err
 		}
 		if *watch {
-			limit := uint32(in.GetPageSize()) //nolint:gosec // the edge rejects what a negative number becomes
+			limit := uint32(in.GetPageSize()) // the edge rejects what a negative number becomes
 			return watchList(cmd, addr, &edgev1.SubscribeListRequest{
 				Concern: in.GetConcern(), Filter: in.GetFilter(), OrderBy: in.GetOrderBy(), Limit: limit,
 			}, opts, cfg)

@@ -187,7 +187,7 @@ func Follow(ctx context.Context, log kafka.Config, names topology.Names, definit
 		})
 	}
 	if ctx.Err() != nil {
-		return nil //nolint:nilerr // cancellation by the caller is not an error
+		return nil // cancellation by the caller is not an error
 	}
 	return err
 }

@@ -185,7 +185,7 @@ func TestConcurrentReplaceHasOneWinner(t *testing.T) {
 		if err := configset.Read(t.Context(), log, names, func(v *rkcyv1.ConfigVersion) { latest = v }); err != nil {
 			t.Fatal(err)
 		}
-		if latest.GetVersion() != uint64(round+1) { //nolint:gosec // the value is too small to overflow
+		if latest.GetVersion() != uint64(round+1) {
 			t.Fatalf("version %d after round %d", latest.GetVersion(), round)
 		}
 		for i, err := range errs {

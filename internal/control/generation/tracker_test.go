@@ -67,7 +67,7 @@ func TestTrackerRestartsProcessorWithNewMessageLimit(t *testing.T) {
 		tracker := NewTracker()
 		var limit atomic.Int64
 		for i, want := range []int64{1 << 20, 2 << 20} {
-			v := version(uint64(i+1), 1) //nolint:gosec // an index is not negative
+			v := version(uint64(i+1), 1)
 			v.Config.MaxMessageBytes = want
 			tracker.Update(v)
 			if i == 0 {

@@ -139,9 +139,9 @@ func (w *Worker) journalPartitions(ctx context.Context) (journals, states []logr
 		if topics[topic] == 0 {
 			return nil, nil, fmt.Errorf("topic %s is missing or has a partition without a leader, so its checkpoints are unknown", topic)
 		}
-		states = append(states, logrecord.Partitions(topic, int32(topics[topic]))...) //nolint:gosec // a partition count
+		states = append(states, logrecord.Partitions(topic, int32(topics[topic]))...)
 	}
-	return logrecord.Partitions(names.JournalTopic(), int32(topics[names.JournalTopic()])), states, nil //nolint:gosec // a partition count
+	return logrecord.Partitions(names.JournalTopic(), int32(topics[names.JournalTopic()])), states, nil
 }
 
 // DeleteRetired deletes the topics of the retired generations that are no longer needed: all targets
@@ -223,7 +223,7 @@ func (w *Worker) DeleteAbandoned(ctx context.Context, now time.Time) error {
 	var tps []logrecord.TopicPartition
 	for topic, n := range topics {
 		if isUnpublished(w.cfg.Router.Config(), topic) {
-			tps = append(tps, logrecord.Partitions(topic, int32(n))...) //nolint:gosec // a partition count
+			tps = append(tps, logrecord.Partitions(topic, int32(n))...)
 		}
 	}
 	if len(tps) == 0 {

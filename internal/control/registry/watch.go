@@ -107,7 +107,7 @@ func Follow(ctx context.Context, log kafka.Config, names topology.Names, fn func
 	b := newStateBuilder(log.Logger)
 	if err := b.read(ctx, reader, names, 0); err != nil {
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // cancellation is not an error
+			return nil // cancellation is not an error
 		}
 		return err
 	}

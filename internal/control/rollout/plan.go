@@ -388,7 +388,7 @@ func resolve(
 ) (*rkcyv1.PlatformConfig, error) {
 	p := proto.CloneOf(wanted)
 	// The published values precede the defaults, so that adding a broker does not change what the same file means.
-	p.ReplicationFactor = cmp.Or(p.ReplicationFactor, current.GetReplicationFactor(), int32(min(3, brokers))) //nolint:gosec // at most 3
+	p.ReplicationFactor = cmp.Or(p.ReplicationFactor, current.GetReplicationFactor(), int32(min(3, brokers))) // at most 3
 	p.LogId, p.Recovered = cmp.Or(current.GetLogId(), uuid.NewString()), current.GetRecovered()
 	p.IdempotencyCoordinator = current.GetIdempotencyCoordinator()
 	if p.IdempotencyCoordinator == "" {

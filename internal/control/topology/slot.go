@@ -60,13 +60,13 @@ func RepartitionAdvice(p *rkcyv1.PlatformConfig, workers int32) string {
 
 // SlotTopic returns the topic whose partitions represent the given number of slots.
 func (n Names) SlotTopic(slots int32) string {
-	return n.Of(ReservedConcern, KindSlot, uint32(slots)) //nolint:gosec // the count is positive
+	return n.Of(ReservedConcern, KindSlot, uint32(slots))
 }
 
 // slotsOf returns the number of slots of a slot topic, or 0 for any other topic.
 func slotsOf(topic string) int32 {
 	if _, _, _, kind, n, _ := ParseTopic(topic); kind == KindSlot {
-		return int32(n) //nolint:gosec // the count is at most the largest partition count
+		return int32(n) // the count is at most the largest partition count
 	}
 	return 0
 }

@@ -89,7 +89,7 @@ func (c Column) In(field string) string {
 func ParseMemberships(message protoreflect.MessageDescriptor) (*Memberships, error) {
 	option := concernOptions(message).GetMembership()
 	if option == nil {
-		return nil, nil //nolint:nilnil // the option is absent
+		return nil, nil // the option is absent
 	}
 	m := &Memberships{Role: message.Fields().ByName(protoreflect.Name(option.GetRole()))}
 	m.Tenant, _ = keyColumn(message, option.GetTenant())
@@ -163,7 +163,7 @@ func declaredMemberships(file protoreflect.FileDescriptor, visited map[protorefl
 // NewMemberships returns the description of a Concern's memberships, or nil if def is nil or holds none.
 func NewMemberships(def *rkcyimpl.Concern) (*Memberships, error) {
 	if def == nil {
-		return nil, nil //nolint:nilnil // the application has no memberships
+		return nil, nil // the application has no memberships
 	}
 	m, err := ParseMemberships(def.New().ProtoReflect().Descriptor())
 	if err != nil {

@@ -167,7 +167,7 @@ type plan struct {
 
 func (rs *Rules) planOf(d protoreflect.MessageDescriptor) *plan {
 	if p, ok := rs.plans.Load(d); ok {
-		return p.(*plan) //nolint:forcetypeassert // plans holds only *plan
+		return p.(*plan)
 	}
 	p := &plan{rule: rs.ruleOf(d), extendable: d.ExtensionRanges().Len() > 0}
 	for i := range d.Fields().Len() {

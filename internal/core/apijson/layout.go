@@ -31,7 +31,7 @@ var layouts sync.Map // protoreflect.MessageDescriptor to *layout
 
 func layoutOf(md protoreflect.MessageDescriptor) *layout {
 	if known, ok := layouts.Load(md); ok {
-		return known.(*layout) //nolint:forcetypeassert // the map holds no other type
+		return known.(*layout)
 	}
 	l := &layout{members: map[string]member{}}
 	for i := range md.Fields().Len() {

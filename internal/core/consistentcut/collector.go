@@ -313,7 +313,7 @@ func (c *Collector) Add(p storageapi.Partition, r *logrecord.Record) (bool, erro
 // lower than that of any cut that the database has applied. If the current cut has not been finished, the new
 // one includes it.
 func (c *Collector) Begin(at *Frontier) {
-	c.cutNumber, c.end = at.CutNumber(), uint64(at.Next()) //nolint:gosec // an offset is not negative
+	c.cutNumber, c.end = at.CutNumber(), uint64(at.Next())
 	for p, number := range at.Changes() {
 		f := c.feed(p)
 		f.limit = max(f.limit, number)
@@ -447,7 +447,7 @@ func (c *Collector) Finish() (batches []storageapi.Batch, applied map[storageapi
 	var incomplete *feed
 	for _, f := range c.sorted {
 		c.dropSuperseded(f)
-		if all := append(changes[f], f.blocks...); len(all) > 0 { //nolint:gocritic // changes[f] is not used again
+		if all := append(changes[f], f.blocks...); len(all) > 0 { // changes[f] is not used again
 			batches = append(batches, storageapi.Batch{Partition: f.partition, Changes: all})
 		}
 		f.blocks = nil

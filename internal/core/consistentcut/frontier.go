@@ -143,7 +143,7 @@ func (f *Frontier) Add(value []byte) error {
 	if proto.Unmarshal(value, report) != nil {
 		return nil //nolint:nilerr // only workers write reports, and a worker never writes an invalid one
 	}
-	end := uint64(s.GetNext()) //nolint:gosec // an offset is not negative
+	end := uint64(s.GetNext())
 	// A worker's cut number is an end offset that it has seen before it wrote the report, so the topic has shrunk.
 	if report.GetCutNumber() >= end {
 		return fmt.Errorf("%w: a worker has seen offset %d of the cut topic, but its report is at offset %d",

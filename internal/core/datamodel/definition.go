@@ -32,8 +32,7 @@ func UniqueConcern(u rkcyimpl.Unique) rkcyimpl.Concern {
 		Name:         u.Index,
 		PartitionKey: u.PartitionKey,
 		New:          func() proto.Message { return &rkcyv1.UniqueEntry{} },
-		//nolint:forcetypeassert // New returns this type
-		KeyOf: func(m proto.Message) string { return m.(*rkcyv1.UniqueEntry).GetValue() },
+		KeyOf:        func(m proto.Message) string { return m.(*rkcyv1.UniqueEntry).GetValue() },
 	}
 	d.Taken = func(ctx concern.Context) error {
 		return txn.Errorf(errcode.AlreadyExists, "%s %q is taken", u.Field, ctx.Key()).
@@ -48,8 +47,7 @@ func IndexConcern(x rkcyimpl.Index, indexed rkcyimpl.Concern) rkcyimpl.Concern {
 		Name:         x.Name,
 		PartitionKey: x.PartitionKey,
 		New:          func() proto.Message { return &rkcyv1.IndexPage{} },
-		//nolint:forcetypeassert // New returns this type
-		KeyOf: func(m proto.Message) string { return m.(*rkcyv1.IndexPage).GetValue() },
+		KeyOf:        func(m proto.Message) string { return m.(*rkcyv1.IndexPage).GetValue() },
 	}
 	d.IndexOf = &indexed
 	return d

@@ -14,7 +14,7 @@ import (
 // decode unmarshals an instance. It returns nil if the instance does not exist.
 func (s *Concern) decode(base *rkcyv1.Instance, key string) (proto.Message, *txn.Error) {
 	if base.GetVersion() == 0 {
-		return nil, nil //nolint:nilnil // nil means that the instance does not exist
+		return nil, nil // nil means that the instance does not exist
 	}
 	m := s.Definition.New()
 	if err := codec.UnmarshalNew(base.GetValue(), m); err != nil {

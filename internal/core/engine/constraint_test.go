@@ -226,11 +226,11 @@ func fill(m protoreflect.Message) {
 			case protoreflect.Int32Kind:
 				return protoreflect.ValueOfInt32(int32(fd.Number()))
 			case protoreflect.Uint32Kind:
-				return protoreflect.ValueOfUint32(uint32(fd.Number())) //nolint:gosec // the value is never negative
+				return protoreflect.ValueOfUint32(uint32(fd.Number()))
 			case protoreflect.Int64Kind, protoreflect.Sfixed64Kind:
 				return protoreflect.ValueOfInt64(int64(fd.Number()))
 			default:
-				return protoreflect.ValueOfUint64(uint64(fd.Number())) //nolint:gosec // the value is never negative
+				return protoreflect.ValueOfUint64(uint64(fd.Number()))
 			}
 		}
 		switch {

@@ -37,7 +37,7 @@ type CutLog struct {
 func (l *CutLog) Add(offset int64, r *rkcyv1.CutReport) {
 	l.Next, l.Wanted = max(l.Next, offset+1), max(l.Wanted, r.GetWanted())
 	if r.GetCutNumber() == 0 { // a takeover: the previous owners may have had changes in any cut number
-		l.Wanted = max(l.Wanted, uint64(offset+1)) //nolint:gosec // an offset is not negative
+		l.Wanted = max(l.Wanted, uint64(offset+1))
 	}
 	if r.GetCloses() {
 		l.Closed = max(l.Closed, offset+1)
@@ -90,7 +90,7 @@ func (o *output) observeCutNumber(n uint64) { o.cutNumber = max(o.cutNumber, n) 
 // beginAfter moves the engine to a cut number beyond the takeover report at the given offset. No
 // previous owner has committed anything in such a cut number, so cut numbers need not be persisted.
 func (o *output) beginAfter(offset int64) {
-	o.observeCutNumber(uint64(offset + 1)) //nolint:gosec // an offset is not negative
+	o.observeCutNumber(uint64(offset + 1))
 }
 
 // report closes the current cut number if any worker has changes in it, and returns a report unless
@@ -106,7 +106,7 @@ func (o *output) report() *rkcyv1.CutReport {
 	// Some worker has changes that no database can apply until this engine has left their cut number. It moves as far
 	// as it may, to the end of the cut topic.
 	if wanted > o.cutNumber {
-		o.observeCutNumber(uint64(log.Next)) //nolint:gosec // an offset is not negative
+		o.observeCutNumber(uint64(log.Next))
 	}
 	// The engine may not have reached the wanted cut number yet, because a cut number cannot exceed the end
 	// offset of the cut topic. Report anyway: each report raises that offset, which lets the engine advance

@@ -23,13 +23,13 @@ func (b *Batch) Marshal(to []byte) []byte {
 		if i < 0 {
 			i, topics = len(topics), append(topics, topic)
 		}
-		return uint64(i) //nolint:gosec // an index is never negative
+		return uint64(i)
 	}
 	for _, p := range b.parts {
 		start := w.Begin(1)
 		w.Number(1, index(p.tp.Topic))
-		w.Number(2, uint64(p.tp.Partition)) //nolint:gosec // protobuf encodes signed integers this way
-		w.Number(3, uint64(p.next))         //nolint:gosec // protobuf encodes signed integers this way
+		w.Number(2, uint64(p.tp.Partition)) // protobuf encodes signed integers this way
+		w.Number(3, uint64(p.next))         // protobuf encodes signed integers this way
 		w.Number(4, p.changes)
 		w.End(start)
 	}
@@ -37,7 +37,7 @@ func (b *Batch) Marshal(to []byte) []byte {
 		for i := range records {
 			r, start := &records[i], w.Begin(field)
 			w.Number(1, index(r.Topic))
-			w.Number(2, uint64(r.Partition)) //nolint:gosec // protobuf encodes signed integers this way
+			w.Number(2, uint64(r.Partition)) // protobuf encodes signed integers this way
 			w.Data(3, r.Key)
 			w.Data(4, r.Value)
 			for _, h := range r.Headers {
@@ -55,7 +55,7 @@ func (b *Batch) Marshal(to []byte) []byte {
 	list(4, b.Changes)
 	list(5, b.Messages)
 	list(6, b.recordedResponses())
-	w.Number(15, uint64(b.Offset)) //nolint:gosec // protobuf encodes signed integers this way
+	w.Number(15, uint64(b.Offset)) // protobuf encodes signed integers this way
 	for _, topic := range topics {
 		start := w.Begin(2) // Text would omit an empty name and shift the later indexes
 		w.Bytes = append(w.Bytes, topic...)

@@ -76,7 +76,7 @@ func NewMover(m Move, applied []logrecord.AppliedOffset) *Mover {
 		numbers: make([]uint64, m.Partitions),
 	}
 	for i := range mv.parts {
-		tp := logrecord.TopicPartition{Topic: m.From.Process, Partition: int32(i)} //nolint:gosec // the value is below FromPartitions
+		tp := logrecord.TopicPartition{Topic: m.From.Process, Partition: int32(i)} // the value is below FromPartitions
 		mv.parts[i] = movedPartition{state: NewRestorer(tp, nil), end: applied[i].Next, number: applied[i].Number}
 		mv.parts[i].changes.Begin(applied[i].Number)
 	}

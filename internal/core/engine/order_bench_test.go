@@ -121,7 +121,6 @@ func TestAllocationBudget(t *testing.T) {
 		var before, after runtime.MemStats
 		c.app.run(t, c.warmup, c.n, 1, func() { runtime.ReadMemStats(&before) })
 		runtime.ReadMemStats(&after)
-		//nolint:gosec // n is positive
 		objects, bytes := (after.Mallocs-before.Mallocs)/uint64(c.n), (after.TotalAlloc-before.TotalAlloc)/uint64(c.n)
 		t.Logf("a %s allocates %d objects and %d bytes", name, objects, bytes)
 		if objects > c.objects || bytes > c.bytes {

@@ -81,7 +81,7 @@ func (o *output) outcome(v *rkcyv1.Visit, r *rkcyv1.Response) []byte {
 	} else {
 		w.Bytes = appendResponse(o.spare(), r)
 	}
-	w.Number(responseEnded, uint64(cmp.Or(o.env.nowMs, 1))) //nolint:gosec // as in protobuf; 0 would mark a copy
+	w.Number(responseEnded, uint64(cmp.Or(o.env.nowMs, 1)))
 	raw := w.Bytes
 	if !cfg.History || v.GetTxn().GetCall() == nil { // v is nil for a retry that has waited
 		return raw

@@ -109,7 +109,7 @@ func (o *output) replaceCall(p *partition, call *rkcyv1.Transaction, change *rkc
 // callPosition returns Scheduled.position for a call that follows a number of changes in a partition. That number continues
 // across owners, so the call follows all others of its instance, including those that are only in the database.
 func callPosition(base, changes uint64, partition, partitions int32) uint64 {
-	return base + changes*uint64(max(partitions, 1)) + uint64(partition) //nolint:gosec // neither is negative
+	return base + changes*uint64(max(partitions, 1)) + uint64(partition)
 }
 
 func (o *output) emitPending(p *partition, pending *rkcyv1.Pending) {

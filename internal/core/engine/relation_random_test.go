@@ -17,7 +17,7 @@ func TestRelationsAtRandom(t *testing.T) {
 		for _, together := range []bool{false, true} {
 			k := newRelationRig(t, together)
 			k.withRelation()
-			rng := rand.New(rand.NewPCG(seed, 1)) //nolint:gosec // a fixed seed makes the run reproducible
+			rng := rand.New(rand.NewPCG(seed, 1))
 			parents := []string{"p1", "p2", "p3"}
 			for _, p := range parents {
 				k.run(0, create("parent", p, "name of "+p, ""))

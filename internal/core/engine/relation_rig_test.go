@@ -194,7 +194,6 @@ func (k *relationRig) takeOver(concerns ...string) {
 		}
 		k.engines[c] = fresh[shared]
 		s := k.served["process."+c]
-		//nolint:gosec // the value is never negative
 		r := newRestorer(newPartition(tpOfTopic(s.Topics.Process), s), uint64(k.applied[tpOfTopic(s.Topics.Storage)]))
 		for _, rec := range k.log[tpOfTopic(s.Topics.State)] {
 			k.must(r.AddState(rec))
@@ -311,7 +310,7 @@ func (k *relationRig) persist() {
 			k.applied[storage] = r.Offset + 1
 		}
 		e := k.engines[s.Model.Traits().Name]
-		e.advance(tpOfTopic(topic), uint64(k.applied[storage])) //nolint:gosec // the value is never negative
+		e.advance(tpOfTopic(topic), uint64(k.applied[storage]))
 		e.env.cache.Evict()
 	}
 }

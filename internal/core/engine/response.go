@@ -105,7 +105,7 @@ func (d *details) reduce(s *rkcyv1.Step, level detail) *rkcyv1.Step {
 		AsCaller: s.GetAsCaller(),
 	}
 	if level == recorded {
-		d.step.OmittedPayloadBytes = uint32(len(s.GetPayload())) //nolint:gosec // it fits in a record
+		d.step.OmittedPayloadBytes = uint32(len(s.GetPayload()))
 		d.step.Result = s.GetResult()
 	} else if r := s.GetResult(); r != nil {
 		d.result = rkcyv1.StepResult{

@@ -19,14 +19,13 @@ func changesOf(tb testing.TB, at int64, keys ...string) []logrecord.Record {
 	records := make([]logrecord.Record, len(keys))
 	for i, key := range keys {
 		var id txn.ID
-		binary.BigEndian.PutUint64(id[:], uint64(at)+uint64(i)) //nolint:gosec // the value is never negative
+		binary.BigEndian.PutUint64(id[:], uint64(at)+uint64(i))
 		raw, err := proto.Marshal(&rkcyv1.Change{
 			Key: key, After: &rkcyv1.Instance{Value: make([]byte, 100), Version: 1}, TxnId: id[:], Attempt: 1,
 		})
 		if err != nil {
 			tb.Fatal(err)
 		}
-		//nolint:gosec // the value is never negative
 		records[i] = logrecord.Record{Offset: at + int64(i), Sequence: uint64(at) + uint64(i) + 1, Key: []byte(key), Value: raw}
 	}
 	return records

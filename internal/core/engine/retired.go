@@ -57,7 +57,6 @@ func rerouted(r logrecord.Record, concern, topic string, by logrecord.Partitione
 	case *rkcyv1.ProcessRecord_Marker, *rkcyv1.ProcessRecord_Cancel, *rkcyv1.ProcessRecord_Retry:
 		all := make([]logrecord.Record, partitions)
 		for i := range all {
-			//nolint:gosec // the value is below the partition count
 			all[i] = logrecord.Record{Topic: topic, Partition: int32(i), Key: r.Key, Value: r.Value, Headers: r.Headers}
 		}
 		return all

@@ -579,7 +579,7 @@ func (r *run) open(e *entry) {
 
 // visits returns the number of instances that the run has visited.
 func (r *run) visits() uint32 {
-	return uint32(len(r.opened)) //nolint:gosec // the size of a transaction bounds the value
+	return uint32(len(r.opened)) // the size of a transaction bounds the value
 }
 
 // gather moves the constraints of the run's changes to its visit. They are computed against an instance's committed

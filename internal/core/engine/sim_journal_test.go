@@ -433,7 +433,7 @@ func (ch *simChecker) checkResent(messages []logrecord.Record) {
 func (cl *simCluster) acquireJournal(w *simWorker) {
 	w.journal = logrecord.TopicPartition{Topic: "journal", Partition: w.owns[0].Partition}
 	cl.sim.brokers.writers++
-	w.writer = uint64(cl.sim.now.Unix())<<32 | cl.sim.brokers.writers<<1 //nolint:gosec // the value is never negative
+	w.writer = uint64(cl.sim.now.Unix())<<32 | cl.sim.brokers.writers<<1
 	cl.sim.brokers.journals[w.journal] = append(cl.sim.brokers.journals[w.journal],
 		journaled{kind: logrecord.JournalAcquire, writer: w.writer})
 	w.next = int64(len(cl.sim.brokers.journals[w.journal]))

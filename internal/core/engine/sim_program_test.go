@@ -433,7 +433,6 @@ func (r *programRun) sagaOp(s *countingSaga) error {
 	case n < 3:
 		f = r.add(c, r.permanent())
 	case n < 7:
-		//nolint:gosec // the sum is not negative
 		f = txn.Call(s, invokeProgram(programName, r.rng.Uint64()+uint64(r.sum), s.steps).CompensatedBy(undoName))
 	case n == 7 && r.programs.recoverAt == 0: // a recovery forgets payments
 		f = txn.Call(s, rkcyimpl.AsExternal(itemStep(c, "Pay", item{key: r.permanent()}).CompensatedBy("Refund")))

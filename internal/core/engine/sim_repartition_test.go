@@ -147,7 +147,6 @@ func (s *sim) repartition() {
 	s.moving.counts[c] = partitions
 	s.moving.former[c] = append(s.moving.former[c], old)
 	s.moving.moves++
-	//nolint:gosec // the value is too small to overflow
 	s.served[to.Process] = &Concern{
 		Model: from.Model, Topics: to, Partitions: partitions, Partitioner: s.partitioner,
 		Generation: uint32(s.moving.generations[c]),

@@ -105,7 +105,6 @@ func (s *sim) storagePartitions() map[storageapi.Partition]logrecord.TopicPartit
 	all := map[storageapi.Partition]logrecord.TopicPartition{}
 	add := func(concern string, generation int, topic string, count int32) {
 		for i := range count {
-			//nolint:gosec // the value is too small to overflow
 			all[storageapi.Partition{Concern: concern, Generation: uint32(generation), Partition: i}] = logrecord.TopicPartition{
 				Topic: topic, Partition: i,
 			}

@@ -644,7 +644,7 @@ func (ch *simChecker) remember(r logrecord.Record) {
 			part.before = states[len(states)-1].is
 		}
 		part.id, part.submitted, part.cutNumber, part.wrote = x.id, x.submitted, c.GetCutNumber(), true
-		part.id[0] ^= byte(c.GetVisit() + 1) //nolint:gosec // a transaction has too few visits to overflow
+		part.id[0] ^= byte(c.GetVisit() + 1)
 		x.parts = append(x.parts, part)
 		ch.parts[part.id] = part
 		st.by = part.id

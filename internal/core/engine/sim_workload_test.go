@@ -389,7 +389,6 @@ func TestSimulationPrograms(t *testing.T) {
 			seen[kind] += n
 		}
 	}
-	//nolint:gosec // the values are small
 	seen["replay"], seen["mismatch"], seen["restart"], seen["stuck"] = int(stats.Replays), int(stats.Mismatches),
 		int(stats.Restarts), int(stats.Stuck)
 	t.Logf("%d seeds: %v", last-first+1, seen)

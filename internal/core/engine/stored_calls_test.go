@@ -430,7 +430,7 @@ func TestTimersCountTheirMemory(t *testing.T) {
 		var m runtime.MemStats
 		runtime.GC()
 		runtime.ReadMemStats(&m)
-		return int64(m.HeapAlloc) //nolint:gosec // the heap is small
+		return int64(m.HeapAlloc)
 	}
 	waiting := func(steps int) func(*timers.Queue, *rkcyv1.Transaction) {
 		return func(q *timers.Queue, call *rkcyv1.Transaction) {

@@ -104,7 +104,7 @@ func (a *benchApp) firstVisits(b testing.TB, n int, now time.Time) (visits []log
 	for i := range n {
 		id := txn.ID{6: 0x70, 8: 0x80} // a UUIDv7 that repeats in every run
 		binary.BigEndian.PutUint32(id[2:], 1)
-		binary.BigEndian.PutUint32(id[12:], uint32(i)) //nolint:gosec // the value is small
+		binary.BigEndian.PutUint32(id[12:], uint32(i))
 		t, err := txnstate.NewTransaction(id, a.request(), now, now.Add(time.Minute))
 		if err != nil {
 			b.Fatal(err)

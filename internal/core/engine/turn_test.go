@@ -20,7 +20,7 @@ func (x *table) loseTo(n int, timeout time.Duration) (visit []logrecord.Record, 
 		losers = append(losers, x.send(timeout, "alpha/k1 Look", "beta/k0 Append <0")) // so that a restart begins in alpha
 	}
 	x.rest()
-	if restarts := x.stats("beta").Restarts; restarts != uint64(n) { //nolint:gosec // n is positive
+	if restarts := x.stats("beta").Restarts; restarts != uint64(n) {
 		x.t.Fatalf("%d restarts, want %d", restarts, n)
 	}
 	return visit, losers

@@ -34,7 +34,7 @@ type logCursor struct {
 }
 
 func checksumOf(rec *logrecord.Record) uint32 {
-	return crc32.Update(uint32(rec.Sequence), crc32.IEEETable, rec.Value) //nolint:gosec // the low bits suffice
+	return crc32.Update(uint32(rec.Sequence), crc32.IEEETable, rec.Value)
 }
 
 // advance moves the cursor past a record. It returns an error if the log has been rewound.

@@ -82,7 +82,6 @@ func TestWarmCopyEvictsOnlyWhatTheDatabaseHas(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			w := warmCopyOf(t, enginetest.ListDefinition("list"), log)
-			//nolint:gosec // never negative
 			if err := w.Advance(logrecord.AppliedOffset{Next: test.applied, Number: uint64(test.applied)}); err != nil {
 				t.Fatal(err)
 			}

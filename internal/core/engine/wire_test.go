@@ -124,11 +124,11 @@ func recordEnvelope(t *testing.T, file string, empty proto.Message) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := os.MkdirAll(wireDir, 0o755); err != nil { //nolint:gosec // repository files are meant to be world-readable
+		if err := os.MkdirAll(wireDir, 0o755); err != nil {
 			t.Fatal(err)
 		}
 		for suffix, data := range map[string][]byte{".pb": raw, ".txt": text} {
-			if err := os.WriteFile(at+suffix, data, 0o644); err != nil { //nolint:gosec // repository files are meant to be world-readable
+			if err := os.WriteFile(at+suffix, data, 0o644); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -206,7 +206,7 @@ func recordLog(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(recordedLog, raw, 0o644); err != nil { //nolint:gosec // repository files are meant to be world-readable
+	if err := os.WriteFile(recordedLog, raw, 0o644); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -61,18 +61,15 @@ func (l *load) add(r *Record) bool {
 
 // appendInner appends r to the value of an aggregated record.
 func appendInner(aggregate []byte, r *Record) []byte {
-	//nolint:gosec // the value is never negative
 	aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldRecords, protowire.BytesType), uint64(sizeInner(r)))
 	aggregate = appendBytes(appendBytes(aggregate, fieldKey, r.Key), fieldValue, r.Value)
 	for _, h := range r.Headers {
-		//nolint:gosec // the value is never negative
 		aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldHeaders, protowire.BytesType),
 			uint64(sizeHeader(h)))
 		aggregate = appendBytes(appendBytes(aggregate, fieldKey, []byte(h.Key)), fieldValue, h.Value)
 	}
 	if r.Sequence != 0 {
 		aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldNumber, protowire.VarintType), r.Sequence)
-		//nolint:gosec // the conversion only reinterprets the bits
 		aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldTime, protowire.VarintType),
 			uint64(r.CreateTimeMs))
 	}
@@ -85,7 +82,6 @@ func sizeInner(r *Record) int {
 		size += sizeBytes(fieldHeaders, sizeHeader(h))
 	}
 	if r.Sequence != 0 {
-		//nolint:gosec // the conversion only reinterprets the bits
 		size += 2 + protowire.SizeVarint(r.Sequence) + protowire.SizeVarint(uint64(r.CreateTimeMs))
 	}
 	return size
@@ -181,7 +177,7 @@ func (r *Record) decodeField(field protowire.Number, value []byte) error {
 		r.Sequence, _ = protowire.ConsumeVarint(value)
 	case fieldTime:
 		if ms, _ := protowire.ConsumeVarint(value); ms != 0 {
-			r.Time = time.UnixMilli(int64(ms)) //nolint:gosec // the conversion only reinterprets the bits
+			r.Time = time.UnixMilli(int64(ms))
 		}
 	case fieldHeaders:
 		var h Header

@@ -10,7 +10,7 @@ import (
 type KeyGroup uint16
 
 // GroupOf returns the group of a key. Databases store the result, so it must never change.
-func GroupOf(key string) KeyGroup { return KeyGroup(crc32.ChecksumIEEE([]byte(key))) } //nolint:gosec // the low bits
+func GroupOf(key string) KeyGroup { return KeyGroup(crc32.ChecksumIEEE([]byte(key))) }
 
 // DeletedVersions holds, for each group of keys of a Concern, the highest version at which an instance was deleted. A
 // new instance starts above that version, and so never repeats one of a predecessor with the same key. Unlike a

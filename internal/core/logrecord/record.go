@@ -89,14 +89,14 @@ func (r *Record) Header(name string) string {
 // PartitionFor returns the partition of a key, as the default partitioner of the Java client does.
 // partitions must be positive. The keys of a Concern are mapped by its Partitioner instead.
 func PartitionFor(key []byte, partitions int32) int32 {
-	return int32(murmur2(key)&0x7fffffff) % partitions //nolint:gosec // the value fits in 31 bits
+	return int32(murmur2(key)&0x7fffffff) % partitions // the value fits in 31 bits
 }
 
 // murmur2 is Austin Appleby's hash with the seed that Kafka uses.
 func murmur2(data []byte) uint32 {
 	const m, seed = 0x5bd1e995, 0x9747b28c
 	n := len(data)
-	h := uint32(seed) ^ uint32(n) //nolint:gosec // the reference implementation of murmur2 truncates too
+	h := uint32(seed) ^ uint32(n) // the reference implementation of murmur2 truncates too
 	i := 0
 	for ; n-i >= 4; i += 4 {
 		k := uint32(data[i]) | uint32(data[i+1])<<8 | uint32(data[i+2])<<16 | uint32(data[i+3])<<24

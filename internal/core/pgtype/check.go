@@ -427,15 +427,12 @@ func (p *checkParser) function(name string) (check, error) {
 		}}, nil
 	case len(args) != 1 || kindOf(args[0].typ) != Text:
 	case name == "length", name == "char_length", name == "character_length":
-		//nolint:forcetypeassert // the operand is text
 		return args[0].then(Integer,
 			func(v any, _ *evalContext) any { return numberOf(strconv.Itoa(utf8.RuneCountInString(v.(string)))) }), nil
 	// PostgreSQL counts the padding of a character column here, although length does not.
 	case name == "octet_length" && args[0].typ != "character":
-		//nolint:forcetypeassert // the operand is text
 		return args[0].then(Integer, func(v any, _ *evalContext) any { return numberOf(strconv.Itoa(len(v.(string)))) }), nil
 	case name == "btrim":
-		//nolint:forcetypeassert // the operand is text
 		return args[0].then(Text, func(v any, _ *evalContext) any { return strings.Trim(v.(string), " ") }), nil
 	}
 	return check{}, unsupported("function " + name)

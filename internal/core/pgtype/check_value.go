@@ -117,7 +117,6 @@ func (c check) as(to string) (check, error) {
 		c.typ = to
 		return c, nil
 	case roundsToFloat:
-		//nolint:forcetypeassert // guaranteed by the operand type
 		return c.then(to, func(v any, _ *evalContext) any { return v.(number).roundTo(to) }), nil
 	}
 	return check{}, fmt.Errorf("a cast from %s to %s is not supported", from, to)
@@ -285,7 +284,6 @@ func matching(operator string, a, b check) (check, error) {
 		return check{}, errors.New("this regular expression is not supported, because Go and PostgreSQL may interpret it differently")
 	}
 	compiled, err := regexp.Compile("(?s)" + pattern) // in PostgreSQL, a dot matches a newline
-	//nolint:forcetypeassert // the operand is text
 	return a.then(Boolean, func(v any, _ *evalContext) any { return compiled.MatchString(v.(string)) == (operator == "~") }), err
 }
 
@@ -300,7 +298,7 @@ func hasEquality(kind string) bool {
 // sameValue compares two values of the same kind.
 func sameValue(x, y any) bool {
 	if n, ok := x.(number); ok { // == would compare pointers, and find NaN different from itself
-		return n.compare(y.(number)) == 0 //nolint:forcetypeassert // both operands have the same kind
+		return n.compare(y.(number)) == 0
 	}
 	return x == y
 }
@@ -310,7 +308,6 @@ func ordering(operator string, a, b check) (check, error) {
 	var compare func(x, y any) int
 	switch kindOf(a.typ) {
 	case "numeric":
-		//nolint:forcetypeassert // guaranteed by the operand type
 		compare = func(x, y any) int { return x.(number).compare(y.(number)) }
 	case "date", Timestamp, TimestampTZ, "uuid":
 		compare = func(x, y any) int { return strings.Compare(sortable(x), sortable(y)) }
@@ -351,7 +348,7 @@ func calculate(operator, a, b string) (string, func(x, y any, at *evalContext) a
 		typ = b
 	}
 	return typ, func(x, y any, at *evalContext) any {
-		m, n := x.(number), y.(number) //nolint:forcetypeassert // guaranteed by the operand type
+		m, n := x.(number), y.(number)
 		if m.rat == nil || n.rat == nil {
 			return number{float: approximate(operator, m, n)}
 		}

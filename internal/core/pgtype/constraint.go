@@ -80,7 +80,7 @@ func storedColumns(desc protoreflect.MessageDescriptor) (all []storedColumn) {
 func (c storedColumn) value(r protoreflect.Message) (any, error) {
 	switch {
 	case Nullable(c.fd) && !r.Has(c.fd):
-		return nil, nil //nolint:nilnil // nil stands for NULL
+		return nil, nil // nil stands for NULL
 	case c.described != nil && c.described.forms != nil:
 		texts, err := c.described.appendValues(nil, r.Get(c.fd))
 		if err != nil {

@@ -77,7 +77,7 @@ func isTimestamp(fd protoreflect.FieldDescriptor) bool {
 func describe(fd protoreflect.FieldDescriptor) (*described, error) {
 	d := &described{fd: fd, columns: Described(fd), isTime: isTimestamp(fd), nullable: Nullable(fd)}
 	if d.columns == nil {
-		return nil, nil //nolint:nilnil // nil means an ordinary field
+		return nil, nil // nil means an ordinary field
 	}
 	options, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
 	d.key = options.GetKey()
@@ -223,7 +223,7 @@ func (d *described) setTime(r protoreflect.Message, t time.Time) {
 		stamp.Set(fields.ByName("seconds"), protoreflect.ValueOfInt64(t.Unix()))
 	}
 	if t.Nanosecond() != 0 {
-		stamp.Set(fields.ByName("nanos"), protoreflect.ValueOfInt32(int32(t.Nanosecond()))) //nolint:gosec // the value is below 1e9
+		stamp.Set(fields.ByName("nanos"), protoreflect.ValueOfInt32(int32(t.Nanosecond()))) // the value is below 1e9
 	}
 	r.Set(d.fd, protoreflect.ValueOfMessage(stamp))
 }
@@ -297,7 +297,7 @@ func (d *described) fit(r protoreflect.Message, effective time.Time) (*rkcyv1.Co
 		case first.GetNotNull():
 			return first, errors.New("a value is required, because the column is NOT NULL")
 		default:
-			return nil, nil //nolint:nilnil // nil stands for NULL
+			return nil, nil // nil stands for NULL
 		}
 	}
 	v := r.Get(d.fd)
@@ -306,7 +306,7 @@ func (d *described) fit(r protoreflect.Message, effective time.Time) (*rkcyv1.Co
 		if first.GetType() == Smallint && (v.Int() < math.MinInt16 || v.Int() > math.MaxInt16) {
 			return first, errors.New("the number does not fit into 16 bits")
 		}
-		return nil, nil //nolint:nilnil // nil means that the value is valid
+		return nil, nil // nil means that the value is valid
 	case d.isTime:
 		t, err := timeOf(v)
 		// The row keeps neither the excess precision nor unknown fields, so the cached instance must not either.
@@ -337,7 +337,7 @@ func (d *described) fit(r protoreflect.Message, effective time.Time) (*rkcyv1.Co
 			r.Set(d.fd, protoreflect.ValueOfString(written))
 		}
 	}
-	return nil, nil //nolint:nilnil // nil means that the value is valid
+	return nil, nil // nil means that the value is valid
 }
 
 // Key returns a function that splits a key into the values of columns with the given types. Its ok

@@ -266,7 +266,7 @@ func appendUint(key []byte, n uint64) []byte {
 	for len(digits) > 0 && digits[0] == 0 {
 		digits = digits[1:]
 	}
-	return append(append(key, 0x80+byte(len(digits))), digits...) //nolint:gosec // there are at most 8 digits
+	return append(append(key, 0x80+byte(len(digits))), digits...) // there are at most 8 digits
 }
 
 func appendInt(key []byte, n int64) []byte {
@@ -276,7 +276,7 @@ func appendInt(key []byte, n int64) []byte {
 	start := len(key)
 	// Inverting puts the first byte below 0x80, and so before all other numbers. It also makes larger magnitudes sort
 	// first.
-	key = appendUint(key, uint64(^n)) //nolint:gosec // the complement of a negative number is not negative
+	key = appendUint(key, uint64(^n)) // the complement of a negative number is not negative
 	invert(key[start:])
 	return key
 }

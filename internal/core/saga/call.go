@@ -34,7 +34,7 @@ type Call struct {
 
 // CallOf returns the request of a call that Driver has started.
 func CallOf(c *driver.Call) *Call {
-	return c.Request.(*Call) //nolint:forcetypeassert // only Driver starts calls
+	return c.Request.(*Call)
 }
 
 // rejections maps the gRPC codes of permanent errors to the corresponding errcode values.

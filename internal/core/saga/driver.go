@@ -22,7 +22,7 @@ type Driver struct{}
 var _ driver.Sequencer = Driver{}
 
 func modelOf(p driver.Partition) *datamodel.Concern {
-	return p.Model().(*datamodel.Concern) //nolint:forcetypeassert // see Driver
+	return p.Model().(*datamodel.Concern)
 }
 
 func forward(v *rkcyv1.Visit) driver.Next { return driver.Next{Do: driver.Forward, Visit: v} }
@@ -89,7 +89,7 @@ func (Driver) Replay(v *rkcyv1.Visit, functions txnfunc.Set) txnfunc.Outcome {
 		v.Saga = &rkcyv1.Saga{StartMs: txnstate.EffectiveTimeMs(v)}
 		// The version is fixed at the first run, so that later releases can keep the calls of this one.
 		if f := functions.Find(v.GetTxn().GetCall().GetFunction()); f != nil {
-			v.Saga.Version = uint32(f.Version) //nolint:gosec // NewSet rejects a negative version
+			v.Saga.Version = uint32(f.Version) // NewSet rejects a negative version
 		}
 	}
 	return functions.RunSaga(v)

@@ -172,7 +172,7 @@ func skipUndo(v *rkcyv1.Visit) bool {
 func undoBefore(v *rkcyv1.Visit, end int) bool {
 	for i, s := range slices.Backward(v.GetSaga().GetSteps()[:end]) {
 		if txnstate.NeedsUndo(s) {
-			moveTo(v, uint32(i)) //nolint:gosec // the value is below MaxSagaSteps
+			moveTo(v, uint32(i)) // the value is below MaxSagaSteps
 			return true
 		}
 	}

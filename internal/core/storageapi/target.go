@@ -94,7 +94,6 @@ func (p Position) Check(log Log) error {
 func (p Position) Unfinished(c *rkcyv1.ConcernConfig) (partitions []Partition) {
 	for _, r := range c.GetRetired() {
 		for i, end := range r.GetStorageEnds() {
-			//nolint:gosec // the value is below the partition count
 			of := Partition{Concern: c.GetName(), Generation: r.GetGeneration(), Partition: int32(i)}
 			if p.Applied[of].Next < end {
 				partitions = append(partitions, of)

@@ -14,7 +14,7 @@ var delivery = txn.NewSaga(txnstate.DeliveryFunction, deliver)
 // deliver makes one attempt at a best-effort call. If the saga's driver asks for a retry, deliver schedules itself
 // again. The pause is then spent in the database, so the calls to a dead destination take no memory.
 func deliver(s txn.Saga, in *rkcyv1.Delivery) (*rkcyv1.Empty, error) {
-	run, step := s.(*tx), in.GetCall() //nolint:forcetypeassert // only this package runs the built-in functions
+	run, step := s.(*tx), in.GetCall()
 	if err := txnstate.CheckListed(step); err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}

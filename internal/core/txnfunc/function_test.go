@@ -66,7 +66,7 @@ func newWorld(t *testing.T, f txn.Function) *world {
 		owner: func(key string) string { return key },
 	}
 	if f.Saga {
-		w.visit.Saga = &rkcyv1.Saga{Version: uint32(f.Version)} //nolint:gosec // the value is small
+		w.visit.Saga = &rkcyv1.Saga{Version: uint32(f.Version)}
 	}
 	return w
 }

@@ -65,7 +65,7 @@ func (l invalidList) PayloadError() error { return errStep(l.index, l.err.Messag
 func errStep(index int, message string) error { return fmt.Errorf("step %d: %s", index+1, message) }
 
 func runList(t txn.Tx, in *rkcyv1.StepList) (*rkcyv1.ResultList, error) {
-	run := t.(*tx) //nolint:forcetypeassert // only this package runs the built-in functions
+	run := t.(*tx)
 	if len(in.GetSteps()) == 0 {
 		return nil, txn.Errorf(errcode.InvalidArgument, "the transaction has no steps")
 	}

@@ -172,7 +172,7 @@ func (t *tx) NewKey() string {
 	}
 	// The timestamp is followed by an 18-bit counter with a random start, and 56 random bits; see RFC 9562, section 6.2.
 	n := t.source.start + t.source.keys - 1
-	id[6], id[7], id[8] = 0x70|byte(n>>14), byte(n>>6), 0x80|byte(n&0x3f) //nolint:gosec // each byte takes some of the bits
+	id[6], id[7], id[8] = 0x70|byte(n>>14), byte(n>>6), 0x80|byte(n&0x3f)
 	copy(id[9:], seed[:])
 	key := id.String()
 	t.source.unused[key] = true

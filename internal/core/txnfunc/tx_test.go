@@ -54,7 +54,7 @@ func TestFunctionRangesOverMap(t *testing.T) {
 	for _, n := range []int{3, maxUnmatched, 2 * maxUnmatched} {
 		amounts := map[string]uint32{}
 		for i := range n {
-			amounts[fmt.Sprint(i)] = uint32(i%7 + 1) //nolint:gosec // the value is small
+			amounts[fmt.Sprint(i)] = uint32(i%7 + 1)
 		}
 		for _, wait := range []bool{false, true} {
 			w := newWorld(t, body(func(tx txn.Tx) error {
@@ -290,7 +290,7 @@ func TestNewKeysAreMarked(t *testing.T) {
 		} {
 			txn.Call(tx, s)
 		}
-		if s := tx.(txn.Saga); s.Version() > 0 { //nolint:forcetypeassert // every Tx of this package is a Saga
+		if s := tx.(txn.Saga); s.Version() > 0 {
 			txn.Call(tx, txn.Invoke[*number](txn.Function{Name: "test.G"}, nil).WithoutCompensation())
 			txn.Call(tx, add(late, 1))
 		}
@@ -371,7 +371,6 @@ func TestRulesOfTransactions(t *testing.T) {
 			tx.About("counter", "a")
 			return nil
 		}).function(),
-		//nolint:forcetypeassert // the misuse under test
 		"only a saga can wait": body(func(tx txn.Tx) error { return tx.(txn.Saga).Sleep(0) }).function(),
 	} {
 		w := newWorld(t, f)
@@ -390,7 +389,7 @@ func TestRulesOfTransactions(t *testing.T) {
 // randomProgram returns a function whose keys, amounts and control flow depend on earlier results.
 func randomProgram(seed uint64) txn.Function {
 	return txn.NewFunction("test.F", func(tx txn.Tx, _ *number) (*number, error) {
-		random := rand.New(rand.NewPCG(seed, 0)) //nolint:gosec // the program must be reproducible
+		random := rand.New(rand.NewPCG(seed, 0))
 		var futures []txn.Future[*number]
 		state := uint32(0)
 		for range random.IntN(20) {

@@ -149,7 +149,7 @@ func causes(err error) []error {
 	if err == nil {
 		return nil
 	}
-	if several, ok := err.(interface{ Unwrap() []error }); ok { //nolint:errorlint // only the direct causes are wanted
+	if several, ok := err.(interface{ Unwrap() []error }); ok { // only the direct causes are wanted
 		return several.Unwrap()
 	}
 	return []error{err}

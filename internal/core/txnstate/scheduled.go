@@ -58,7 +58,7 @@ func Derive(v *rkcyv1.Visit, label string) (id txn.ID, secret []byte) {
 	// A recovery can make a scheduled call run again, at another time. The sagas that it starts must get the same ids as
 	// before, because the keys of their external calls derive from those.
 	timeMs := cmp.Or(DueMs(v.GetTxn()), EffectiveTimeMs(v))
-	binary.BigEndian.PutUint64(id[:], uint64(timeMs)<<16) //nolint:gosec // the time is not negative
+	binary.BigEndian.PutUint64(id[:], uint64(timeMs)<<16)
 	copy(id[6:], sum[16:])
 	id[6], id[8] = id[6]&0x0f|derivedVersion<<4, id[8]&0x3f|0x80
 	return id, sum[:16]

@@ -103,7 +103,6 @@ func TestPayloadsDropUnknownFields(t *testing.T) {
 	if _, got, err := (*Arena)(nil).encodePayload(in, false); err != nil || !bytes.Equal(got, want) {
 		t.Errorf("the payload is %x, %v; want %x", got, err, want)
 	}
-	//nolint:forcetypeassert // a panic would fail the test
 	if got := rkcyimpl.UpdatePayload(in, txn.AllFields).(interface{ GetValue() []byte }).GetValue(); !bytes.Equal(got, want) {
 		t.Errorf("update has %x, want %x", got, want)
 	}

@@ -44,7 +44,7 @@ func (r Resource) isMemory() bool { return r == Bytes || r == ListBytes }
 
 // Coarse rounds up the size of data that a caller may not see in full, to a power of two. A caller can find out exactly
 // where its refusals begin, and would learn the size from that.
-func Coarse(bytes int) int { return 1 << bits.Len(uint(max(bytes-1, 0))) } //nolint:gosec // it is not negative
+func Coarse(bytes int) int { return 1 << bits.Len(uint(max(bytes-1, 0))) }
 
 // SmallBytes is the memory of each kind that a caller always gets. It is less than its connection costs anyway.
 const SmallBytes = 16 << 10

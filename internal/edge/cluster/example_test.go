@@ -13,14 +13,14 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer edge.Close() //nolint:errcheck // example
+	defer edge.Close()
 	processor, err := cluster.Open(cluster.Config{
 		Label: "rpg.dev", Role: "process", ReplicaSets: []string{"process/default"}, Join: []string{edge.Self().Addr},
 	})
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer processor.Close() //nolint:errcheck // example
+	defer processor.Close()
 
 	fmt.Println(len(processor.Nodes()), "nodes")
 	for _, n := range processor.ReplicaSet("edge/default") {

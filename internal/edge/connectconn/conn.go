@@ -162,7 +162,7 @@ func StatusError(err error) error {
 	if !ok {
 		return err
 	}
-	st := &spb.Status{Code: int32(failure.Code()), Message: failure.Message()} //nolint:gosec // codes are small
+	st := &spb.Status{Code: int32(failure.Code()), Message: failure.Message()}
 	// connect-go assumes that a broken connection means a caller that has left, even if it is itself the caller.
 	if errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) {
 		st.Code = int32(codes.Unavailable)

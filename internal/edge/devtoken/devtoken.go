@@ -56,7 +56,7 @@ func New() *Issuer { return &Issuer{key: []byte(rand.Text())} }
 
 // Load returns an issuer with the key in a file.
 func Load(file string) (*Issuer, error) {
-	key, err := os.ReadFile(file) //nolint:gosec // the user chose the file
+	key, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err
 	}

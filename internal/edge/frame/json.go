@@ -46,7 +46,7 @@ func object(data []byte) ([]member, error) {
 		if err != nil {
 			return nil, err
 		}
-		m := member{name: name.(string)} //nolint:forcetypeassert // a JSON object key is always a string
+		m := member{name: name.(string)}
 		if seen[m.name] {
 			return nil, fmt.Errorf("field %q is given twice", m.name)
 		}
@@ -68,7 +68,7 @@ func CheckEscapes(data []byte) error {
 			return 0
 		}
 		n, _ := strconv.ParseUint(string(data[at+2:at+6]), 16, 16)
-		return rune(n) //nolint:gosec // the value fits in 16 bits
+		return rune(n) // the value fits in 16 bits
 	}
 	for at := 0; ; {
 		next := bytes.IndexByte(data[at:], '\\')

@@ -66,8 +66,8 @@ func AppendRequest(b []byte, r *Request) []byte {
 	w.Text(envelopeKey, r.Key)
 	writeHeader(&w, envelopeHeaders, r.Header)
 	timeout := w.Begin(envelopeTimeout)
-	w.Number(durationSeconds, uint64(r.Timeout/time.Second)) //nolint:gosec // it is positive
-	w.Number(durationNanos, uint64(r.Timeout%time.Second))   //nolint:gosec // it is positive
+	w.Number(durationSeconds, uint64(r.Timeout/time.Second))
+	w.Number(durationNanos, uint64(r.Timeout%time.Second))
 	w.End(timeout)
 	w.Data(envelopeBody, r.Body)
 	w.End(envelope)
@@ -190,9 +190,9 @@ func timeoutOf(data []byte) (time.Duration, error) {
 	for f.Next() {
 		switch f.Field {
 		case durationSeconds:
-			d.Seconds = int64(f.Number) //nolint:gosec // this is how protobuf encodes signed numbers
+			d.Seconds = int64(f.Number) // this is how protobuf encodes signed numbers
 		case durationNanos:
-			d.Nanos = int32(f.Number) //nolint:gosec // this is how protobuf encodes signed numbers
+			d.Nanos = int32(f.Number) // this is how protobuf encodes signed numbers
 		}
 	}
 	if timeout := d.AsDuration(); f.Err == nil && timeout > 0 {

@@ -67,7 +67,7 @@ func New(cfg dispatch.Config, services ...dispatch.Service) (_ *Gateway, err err
 		Calls: c, Draining: s.draining, Stopping: httpapi.Stopping(0),
 		Origins: &httpapi.Origins{Pages: cfg.AllowedOrigins, Hosts: httpapi.AllowedHosts(cfg)},
 	}
-	s.sockets.Work, s.abortSockets = context.WithCancel(context.Background()) //nolint:gosec // Serve calls it
+	s.sockets.Work, s.abortSockets = context.WithCancel(context.Background()) // Serve calls it
 	s.grpc = newGRPC(cfg, s.endWithServer, c.Methods)
 	defer func() {
 		if err != nil {

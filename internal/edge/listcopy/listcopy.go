@@ -32,7 +32,7 @@ func (l *List) Apply(e *edgev1.ListEvent) (update *edgev1.ListEvent, _ error) {
 		l.partial = append(l.partial, e)
 	}
 	if e.GetHeartbeat() || e.GetMore() {
-		return nil, nil //nolint:nilnil // nil means that there is no update yet
+		return nil, nil // nil means that there is no update yet
 	}
 	update = &edgev1.ListEvent{}
 	for _, part := range l.partial {
@@ -53,7 +53,7 @@ func (l *List) Apply(e *edgev1.ListEvent) (update *edgev1.ListEvent, _ error) {
 		rows = slices.Insert(rows, int(r.GetIndex()), r)
 	}
 	for i, r := range rows {
-		if index := uint32(i); r.GetIndex() != index { //nolint:gosec // a list has at most 1000 rows
+		if index := uint32(i); r.GetIndex() != index { // a list has at most 1000 rows
 			rows[i] = &edgev1.ListRow{
 				Key: r.GetKey(), Index: index, Position: r.GetPosition(), Version: r.GetVersion(), Instance: r.GetInstance(),
 			}

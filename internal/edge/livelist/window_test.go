@@ -229,14 +229,12 @@ func TestWindowsFollowRandomTransactions(t *testing.T) {
 		{rkcyimpl.Concern{Visibility: &rkcyv1.Visibility{Tenant: "player_id"}},
 			func(c *character) bool { return c.GetPlayerId() == "p" }},
 		{rkcyimpl.Concern{Visibility: &rkcyv1.Visibility{Custom: true}, Level: func(_ txn.Caller, m proto.Message) concern.Level {
-			//nolint:forcetypeassert // the Concern has this type
 			return map[bool]concern.Level{true: concern.Full}[m.(*character).GetActive()]
 		}}, (*character).GetActive},
 	}
 	for seed := range map[bool]uint64{true: 4, false: 40}[testing.Short()] {
 		synctest.Test(t, func(t *testing.T) {
 			rule := rules[seed%4]
-			//nolint:gosec // a fixed seed
 			r := &randomRun{world: newWorld(t, rule.def), rng: rand.New(rand.NewPCG(seed, 1)), history: [][]*character{nil}}
 			r.edges, r.instances = []*livelist.Hub{r.edge(0), r.edge(0)}, map[string]*character{}
 			var settled []func()

@@ -160,7 +160,7 @@ func (w *world) change(key string, c *rpgv1.Character) logrecord.Record {
 	}
 	p := logrecord.PartitionFor([]byte(key), partitions)
 	w.numbers[p]++
-	change := &rkcyv1.Change{Key: key, After: after, CutNumber: uint64(max(len(w.reports)-1, 0))} //nolint:gosec // it is not negative
+	change := &rkcyv1.Change{Key: key, After: after, CutNumber: uint64(max(len(w.reports)-1, 0))}
 	r := logrecord.Record{Partition: p, Sequence: w.numbers[p], Key: []byte(key), Value: w.encode(change)}
 	w.append(r)
 	return r
@@ -231,7 +231,7 @@ func (w *world) apply() {
 			for _, r := range c.GetRetired() {
 				of.Generation = r.GetGeneration()
 				end := r.GetStorageEnds()[p]
-				w.position.Applied[of] = storageapi.AppliedOffset{Next: end, Number: uint64(end)} //nolint:gosec // it is not negative
+				w.position.Applied[of] = storageapi.AppliedOffset{Next: end, Number: uint64(end)}
 			}
 		}
 	})
@@ -437,7 +437,6 @@ func (c *client) subscribe(h *livelist.Hub) *client {
 	c.cancel, c.err = func() { cancel(); <-done }, nil
 	go func() {
 		defer close(done)
-		//nolint:forcetypeassert // the hub sends this type
 		err := h.Subscribe(ctx, in, beat, func(e any) error { return c.receive(ctx, e.(*dispatch.Prepared)) })
 		c.mu.Lock()
 		defer c.mu.Unlock()

@@ -141,7 +141,7 @@ func (h *Hub) join(w *Watcher, step txn.Step, personal bool) {
 	}
 	q := h.queries[key]
 	if q == nil {
-		ctx, cancel := context.WithCancel(h.ctx) //nolint:gosec // the last watcher calls it
+		ctx, cancel := context.WithCancel(h.ctx) // the last watcher calls it
 		q = newQuery(h, key, step, cancel)
 		h.queries[key] = q
 		h.active.Add(1)

@@ -117,7 +117,7 @@ func IsApplicationError(st *status.Status) bool {
 // Unknown returns a copy of st that says that its request may have taken effect. The copy has no RetryInfo, which
 // would invite a retry without the idempotency key.
 func Unknown(st *status.Status) *status.Status {
-	out := &spb.Status{Code: int32(st.Code()), Message: st.Message()} //nolint:gosec // codes are small
+	out := &spb.Status{Code: int32(st.Code()), Message: st.Message()}
 	if !IsUnknown(st) {
 		out.Message += " (the request may have taken effect)"
 	}

@@ -21,7 +21,7 @@ import (
 // eventStream is a server stream that passes sent events to a channel.
 type eventStream[E any] struct {
 	grpc.ServerStream
-	ctx    context.Context //nolint:containedctx // the stream's Context method returns this field
+	ctx    context.Context
 	events chan *E
 }
 

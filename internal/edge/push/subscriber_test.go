@@ -245,7 +245,7 @@ func TestHeartbeatsDoNotCostSubscriberItsPlace(t *testing.T) {
 
 // discard reads events until the subscription ends.
 func (w *subscription) discard() {
-	for range w.events { //nolint:revive // it only drains the channel
+	for range w.events {
 	}
 }
 

@@ -57,7 +57,7 @@ func configureHTTP(c KeepaliveConfig, web *http.Server) {
 // loadTLS returns the listeners' TLS configuration, or nil if TLS is off.
 func loadTLS(c reload.TLSFiles, logger *slog.Logger) (*tls.Config, error) {
 	if c.Cert == "" {
-		return nil, nil //nolint:nilnil // nil means that TLS is off
+		return nil, nil // nil means that TLS is off
 	}
 	files, err := reload.OpenTLS(c, logger)
 	if err != nil {

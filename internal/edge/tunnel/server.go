@@ -90,14 +90,14 @@ func Listen(cfg Config, h Handler) (*Server, error) {
 	if id != nil {
 		creds = grpccredentials.NewTLS(id.server())
 	}
-	l, err := net.Listen("tcp", cfg.Listen) //nolint:noctx // Listen does not block
+	l, err := net.Listen("tcp", cfg.Listen)
 	if err != nil {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "tunnel: cannot listen on %s: %w", cfg.Listen, err)
 	}
 	s := &Server{cfg: cfg, handler: h, listener: l}
 	s.grpc = grpc.NewServer(grpc.Creds(creds), grpc.ForceServerCodecV2(frame.NewMessageCodec()),
 		grpc.MaxRecvMsgSize(maxRequestBytes), grpc.MaxSendMsgSize(math.MaxInt32), grpc.MaxHeaderListSize(64<<10),
-		grpc.MaxConcurrentStreams(uint32(min(cfg.MaxInFlight, math.MaxInt32))), //nolint:gosec // min keeps the value in range
+		grpc.MaxConcurrentStreams(uint32(min(cfg.MaxInFlight, math.MaxInt32))),
 		grpc.StaticStreamWindowSize(windowBytes), grpc.StaticConnWindowSize(windowBytes), grpc.NumStreamWorkers(streamWorkers),
 		grpc.ConnectionTimeout(5*time.Second),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: keepaliveTime / 2, PermitWithoutStream: true}),
@@ -195,7 +195,7 @@ func (s *Server) Read(in *edgev1.TunnelReadRequest, stream grpc.ServerStreamingS
 	}
 	out, size := &edgev1.TunnelReadResponse{}, 0
 	for i, a := range answers {
-		t := &edgev1.TunnelReadResult{Index: uint32(i)} //nolint:gosec // the value is at most 1,000
+		t := &edgev1.TunnelReadResult{Index: uint32(i)} // the value is at most 1,000
 		if a.Err != nil {
 			t.Error = txnstate.ErrorToProto(txn.AsError(a.Err))
 		} else {

@@ -18,7 +18,7 @@ type identity struct {
 
 func (c Config) identity() (*identity, error) {
 	if !c.secured() {
-		return nil, nil //nolint:nilnil // nil means that TLS is off
+		return nil, nil // nil means that TLS is off
 	}
 	files, err := reload.OpenTLS(reload.TLSFiles{Cert: c.CertFile, Key: c.KeyFile, CA: c.CAFile, DNSName: c.Name}, c.Logger)
 	if err != nil {

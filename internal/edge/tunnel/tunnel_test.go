@@ -343,7 +343,7 @@ func TestClientBacksOffAfterTimeout(t *testing.T) {
 // recordingStream is a server stream that records the results sent.
 type recordingStream struct {
 	grpc.ServerStream
-	ctx context.Context //nolint:containedctx // the stream's Context method returns this field
+	ctx context.Context
 	got []*edgev1.TunnelReadResult
 }
 

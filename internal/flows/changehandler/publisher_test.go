@@ -53,7 +53,7 @@ func TestEventsArePublishedOnceAfterCrash(t *testing.T) {
 		t.Helper()
 		var batch []logrecord.Record
 		for _, n := range numbers {
-			value, _ := proto.Marshal(paid(t, events, int64(n))) //nolint:gosec // the value is too small to overflow
+			value, _ := proto.Marshal(paid(t, events, int64(n)))
 			batch = append(batch, logrecord.Record{Topic: f.topic, Key: []byte("b"), Value: value, Sequence: n})
 		}
 		if _, err := f.producer.Deliver(t.Context(), batch).Wait(t.Context()); err != nil {

@@ -60,7 +60,7 @@ func (r *Registry) frame(ctx context.Context, topic string, m protoreflect.Messa
 	for d := m; d != nil; d, _ = d.Parent().(protoreflect.MessageDescriptor) {
 		path = slices.Insert(path, 0, int64(d.Index()))
 	}
-	out := binary.BigEndian.AppendUint32([]byte{0}, uint32(id)) //nolint:gosec // IDs are not negative
+	out := binary.BigEndian.AppendUint32([]byte{0}, uint32(id))
 	if len(path) == 1 && path[0] == 0 {
 		out = append(out, 0) // the wire format abbreviates the path of a file's first message as a single zero byte
 	} else {

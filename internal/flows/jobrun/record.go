@@ -28,7 +28,7 @@ func Concern() rkcyimpl.Concern {
 	codec := column.NewCodec(empty, 1, 2, 3)
 	return rkcyimpl.Concern{
 		Name: ConcernName, New: empty,
-		KeyOf: func(m proto.Message) string { return m.(*jobv1.Record).GetId() }, //nolint:forcetypeassert // New returns this type
+		KeyOf: func(m proto.Message) string { return m.(*jobv1.Record).GetId() },
 		Mapping: rkcyimpl.Mapping{
 			Concern: ConcernName, Table: ConcernName, New: empty, Encode: codec.Encode, Decode: codec.Decode,
 			Columns: []rkcyimpl.Column{

@@ -164,7 +164,7 @@ func (s *source) proposeFirstOffsets(ctx context.Context) ([]int64, error) {
 		return nil, fmt.Errorf("topic %s does not exist, or has a partition without a leader", s.GetTopic())
 	}
 	for i := range tps {
-		tps[i] = logrecord.TopicPartition{Topic: s.GetTopic(), Partition: int32(i)} //nolint:gosec // the count is too small to overflow
+		tps[i] = logrecord.TopicPartition{Topic: s.GetTopic(), Partition: int32(i)}
 	}
 	offsets := s.admin.LowWatermarks
 	if s.GetFrom() == "latest" {

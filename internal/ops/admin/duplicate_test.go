@@ -20,7 +20,7 @@ import (
 // records is a fake watch stream that counts the records sent to it, by kind of topic.
 type records struct {
 	grpc.ServerStreamingServer[adminv1.WatchedRecord]
-	ctx   context.Context //nolint:containedctx // the stream's Context method returns this field
+	ctx   context.Context
 	kinds map[string]int
 }
 
@@ -81,7 +81,6 @@ func TestDuplicateAndLateRecordsAreShownOnce(t *testing.T) {
 	}
 
 	write(l.names.DeadLetterTopic("thing"), []uint64{1, 2, 1, 2, 3}, func(n uint64) (string, proto.Message) {
-		//nolint:gosec // the value is too small to overflow
 		return "k", &rkcyv1.DeadLetter{Topic: "t", Offset: int64(n), TxnId: id(n), Reason: "trouble"}
 	})
 	list, err := l.ListDeadLetters(t.Context(), &adminv1.ListDeadLettersRequest{Concern: "thing"})

@@ -126,7 +126,7 @@ func (f changeFeed) start(ctx context.Context, reader *kafka.Reader, p feedParti
 		if err := cmp.Or(firstErr, lastErr); err != nil {
 			return 0, false, kafka.Unavailable(err)
 		}
-		if last <= first+uint64(limit) { //nolint:gosec // the limit is positive
+		if last <= first+uint64(limit) {
 			break
 		}
 	}

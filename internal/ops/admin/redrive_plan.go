@@ -43,10 +43,10 @@ type delivery struct {
 // letter's location and time, so every attempt uses the same ID.
 func RedrivenID(deadLetterTopic string, offset, timeMs int64) txn.ID {
 	var at [8]byte
-	binary.BigEndian.PutUint64(at[:], uint64(offset)) //nolint:gosec // offsets are not negative
+	binary.BigEndian.PutUint64(at[:], uint64(offset))
 	sum := sha256.Sum256(append([]byte("redrive\x00"+deadLetterTopic+"\x00"), at[:]...))
 	id := txn.ID(sum[:16])
-	binary.BigEndian.PutUint64(at[:], uint64(timeMs)<<16) //nolint:gosec // the time is not negative
+	binary.BigEndian.PutUint64(at[:], uint64(timeMs)<<16)
 	copy(id[:6], at[:6])
 	id[6] = id[6]&0x0f | 0x70 // version 7
 	id[8] = id[8]&0x3f | 0x80 // RFC 9562 variant

@@ -205,7 +205,7 @@ func endedActivity(e history.Ended) *adminv1.Activity {
 		Attempts: e.Answer.GetAttempts(), Error: txnstate.StaffError(e.Answer),
 		Function: cmp.Or(e.Txn.GetCall().GetFunction(), e.Answer.GetFunction()), Saga: txnstate.IsSaga(e.Txn),
 		Request: e.Txn.GetRequest(), Caller: e.Txn.GetCaller(),
-		StepCount: int32(len(calls)), //nolint:gosec // the count is too small to overflow
+		StepCount: int32(len(calls)),
 	}
 	a.OriginalTxnId = originalOf(e.Answer)
 	for _, s := range calls[:min(len(calls), maxSteps)] {

@@ -122,7 +122,6 @@ func (s *versionAPI) publish(
 		action := &adminv1.PlatformAction{Kind: string(a.Kind), Topic: a.Topic.Name, Changes: a.Changes, Text: a.String()}
 		switch a.Kind {
 		case rollout.ActionCreateTopic, rollout.ActionAddPartitions:
-			//nolint:gosec // the count is too small to overflow
 			action.Partitions, action.Replicas = int32(a.Topic.Partitions), int32(a.Topic.Replication)
 		case rollout.ActionAlterTopic:
 			action.Settings = a.Topic.Config

@@ -75,7 +75,6 @@ func TestAdviceFollowsLoad(t *testing.T) {
 		for _, l := range c.loads {
 			s.Workers = append(s.Workers, &adminv1.Worker{Loads: []*load{l}})
 		}
-		//nolint:gosec // the count is small
 		got := strings.Join(health.Texts((&Config{}).advise(platformWith(int32(len(c.loads)), 8), s)), "\n")
 		if (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)

@@ -56,7 +56,7 @@ func (col *collector) measure(ctx context.Context, databases []databaseState) er
 		group := names.SourceGroup(c.GetName())
 		groups = append(groups, group)
 		if n := col.topics[c.GetTopic()]; n > 0 {
-			of[group] = logrecord.Partitions(c.GetTopic(), int32(n)) //nolint:gosec // the count is too small to overflow
+			of[group] = logrecord.Partitions(c.GetTopic(), int32(n))
 		}
 	}
 	col.positions.committed, col.positions.handlerErrors = map[string]map[logrecord.TopicPartition]int64{}, map[string][]string{}

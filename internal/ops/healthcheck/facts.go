@@ -135,7 +135,7 @@ func (f *facts) countLimit(group string) int64 {
 func (f *facts) lag(group string, tp logrecord.TopicPartition) (n int64, exact bool) {
 	if n := f.positions.end[tp] - f.position(group, tp); n > f.countLimit(group) || n > 0 && f.positions.uncounted {
 		if has, known := f.positions.appliedSequence[group][tp]; known {
-			n = max(n, int64(f.positions.lastSequence[tp]-has)) //nolint:gosec // negative if the last record is a late duplicate
+			n = max(n, int64(f.positions.lastSequence[tp]-has)) // negative if the last record is a late duplicate
 		}
 		return n, false
 	}

@@ -28,7 +28,7 @@ func (j *judge) status() *adminv1.PlatformStatus {
 		Platform: p.GetName(), Environment: p.GetEnvironment(), Waiting: map[string]int64{},
 		Version: current.GetVersion(), PublishedMs: current.GetTimeMs(), Author: current.GetAuthor(),
 		Members: Members(j.state.Members(), j.state, j.alive), Pauses: Pauses(j.state.Pauses),
-		Brokers: int32(j.brokers), //nolint:gosec // the count is too small to overflow
+		Brokers: int32(j.brokers),
 	}
 	j.checkPartitions()
 	j.checkSettings()

@@ -110,7 +110,6 @@ func (m *Monitor) observeProcessor(i *telemetry.Instruments, current *processor.
 
 	i.Observe("rkcy.transactions", func(s telemetry.Sample) {
 		for code, count := range current.Stats.Ended {
-			//nolint:gosec // error codes are small and never negative
 			s(float64(count), attribute.String(telemetry.LabelCode, codeLabel(errcode.Code(code))))
 		}
 	})

@@ -249,5 +249,5 @@ func (e *quietExporter) ExportSpans(ctx context.Context, spans []sdktrace.ReadOn
 		e.logger.Info("trace export has recovered")
 	}
 	e.failing = err != nil
-	return nil //nolint:nilerr // logged above; the SDK would report it to a global logger
+	return nil // logged above; the SDK would report it to a global logger
 }

@@ -136,6 +136,6 @@ func (r *reviewer) sizeLimit(name string, columns, reserved []string, room int) 
 	if largest <= room || len(limit.GetColumn()) == 0 {
 		return nil
 	}
-	limit.MaxBytes = uint32(max(room, 0)) //nolint:gosec // room is at most maxDocumentBytes
+	limit.MaxBytes = uint32(max(room, 0)) // room is at most maxDocumentBytes
 	return limit
 }

@@ -158,7 +158,7 @@ func (p *platform) report(ctx context.Context, at time.Time, mention *rkcyv1.Ope
 	lifetimes := topicLifetimes(p.published, own, settings)
 	var tps []logrecord.TopicPartition
 	for topic := range lifetimes {
-		tps = append(tps, logrecord.Partitions(topic, int32(topics[topic]))...) //nolint:gosec // a partition count fits in an int32
+		tps = append(tps, logrecord.Partitions(topic, int32(topics[topic]))...)
 	}
 	lows, err := p.admin.LowWatermarks(ctx, tps)
 	if err != nil {

@@ -46,7 +46,7 @@ func term[S ~string | ~[]byte](kind string, words ...S) int64 {
 	for _, w := range words {
 		sum = sum*odd + xxhash.Sum64([]byte(w))
 	}
-	return int64(sum) //nolint:gosec // a hash may wrap around
+	return int64(sum)
 }
 
 // maxWords is the number of words of an error that are indexed.
@@ -110,7 +110,7 @@ func read(response []byte, add func(int64)) (entry, error) {
 		case responseCalls:
 			calls = r.Data
 		case responseEnded:
-			e.ended = time.UnixMilli(int64(r.Number)) //nolint:gosec // the field was encoded from an int64, so it fits
+			e.ended = time.UnixMilli(int64(r.Number))
 		}
 	}
 	err := r.Err
@@ -149,7 +149,7 @@ func (e *entry) readTransaction(transaction []byte, add func(int64)) (err error)
 		case txnCall:
 			err = step(r.Data, add)
 		case txnDue: // an outcome record has no other effective time
-			e.dueMs = int64(r.Number) //nolint:gosec // the field was encoded from an int64, so it fits
+			e.dueMs = int64(r.Number)
 		case txnRequest:
 			add(term(termRequest, bytes.ToLower(r.Data)))
 		case txnCaller:

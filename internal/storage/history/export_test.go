@@ -21,7 +21,7 @@ func (t *Table) Write(ctx context.Context, records ...logrecord.Record) error {
 	var blocks []*rkcyv1.OutcomeBlock
 	for i, r := range records {
 		w := codec.Writer{Bytes: slices.Clip(r.Value)}
-		w.Number(responseEnded, uint64(r.Time.UnixMilli())) //nolint:gosec // as in protobuf
+		w.Number(responseEnded, uint64(r.Time.UnixMilli()))
 		b.Add(idempotency.Digest{}, nil, w.Bytes)
 		if b.Full() || i == len(records)-1 {
 			blocks = append(blocks, b.Finish(r.Time.UnixMilli()))
@@ -53,10 +53,10 @@ func (t *Table) Plan(ctx context.Context, q Query) (string, error) {
 func IDAt(at time.Time, number int) txn.ID {
 	id := txn.NewID()
 	for i := range 6 {
-		id[i] = byte(at.UnixMilli() >> (40 - 8*i)) //nolint:gosec // truncation to one byte is intended
+		id[i] = byte(at.UnixMilli() >> (40 - 8*i))
 	}
 	for i := range 6 {
-		id[15-i] = byte(number >> (8 * i)) //nolint:gosec // truncation to one byte is intended
+		id[15-i] = byte(number >> (8 * i))
 	}
 	return id
 }

@@ -53,7 +53,6 @@ func trade(t testing.TB, id txn.ID, caller, from, to string, failure *rkcyv1.Err
 	}
 	// This helper returns a step result that contains a serialized character.
 	of := func(key string) *rkcyv1.StepResult {
-		//nolint:gosec // test data needs no secure randomness
 		value := fmt.Sprintf(
 			"\x0a\x24%s\x12\x240199f3a0-5c1e-7c44-9d7e-3f2d5b6a7c8d\x1a\x10Number %09d\x32\x12\x0a\x02i1\x12\x0ca rusty rope",
 			key, rand.IntN(1e9))
@@ -113,7 +112,6 @@ func fill(t testing.TB, table *history.Table, now time.Time, n int) {
 			failure = &rkcyv1.Error{Code: errcode.FailedPrecondition, Message: "it has 5 gold, not 10"}
 		}
 		at := now.Add(-time.Duration(n-i) * (30 * 24 * time.Hour / time.Duration(n)))
-		//nolint:gosec // test data needs no secure randomness
 		key := func() string { return fmt.Sprintf("0199f3a0-5c1e-7c44-9d7e-%012d", rand.IntN(characters)) }
 		if records = append(records, trade(t, history.IDAt(at, i), fmt.Sprint("key:", i%1000), key(), key(),
 			failure)); len(records) == batch || i == n-1 {
@@ -288,7 +286,6 @@ func BenchmarkWrite(b *testing.B) {
 	const batch = 10_000
 	records := make([]logrecord.Record, batch)
 	for i := range records {
-		//nolint:gosec // test data needs no secure randomness
 		key := func() string { return fmt.Sprintf("0199f3a0-5c1e-7c44-9d7e-%012d", rand.IntN(1000)) }
 		records[i] = trade(b, history.IDAt(time.Now(), i), "", key(), key(), nil)
 	}

@@ -77,7 +77,7 @@ func TestSelectionAgreesWithSQLOnColumnTypes(t *testing.T) {
 			strings.Join(defined, ", ")+", tags text[], PRIMARY KEY (region, id))",
 		existing(t, "task", append(mapped, "tags text[] null")...))
 	for seed := range seeds(2, 20) {
-		rng := rand.New(rand.NewPCG(seed, 1)) //nolint:gosec // a fixed seed makes the run reproducible
+		rng := rand.New(rand.NewPCG(seed, 1))
 		rows := randomRows(t, rng, target, columns)
 		for range 150 {
 			in := pglist.Request{Concern: "task"}

@@ -32,7 +32,7 @@ func TestLoadSkipsUnreadableRows(t *testing.T) {
 	if got := slices.Sorted(maps.Keys(found)); !slices.Equal(got, []string{"a", "c", "e"}) {
 		t.Errorf("loaded %v, %v", got, err)
 	}
-	joined, ok := err.(interface{ Unwrap() []error }) //nolint:errorlint // the processor also inspects only the top-level error
+	joined, ok := err.(interface{ Unwrap() []error })
 	if !ok {
 		t.Fatalf("got %v, want one error per row", err)
 	}

@@ -65,7 +65,7 @@ func (c PlatformCopy) Read(ctx context.Context) (*rkcyv1.PlatformSnapshot, error
 	state := &rkcyv1.PlatformSnapshot{}
 	err := c.Target.pool.QueryRow(ctx, "SELECT state FROM "+platformTable).Scan(&raw)
 	if errors.Is(err, pgx.ErrNoRows) {
-		return nil, nil //nolint:nilnil // nil means that no state is stored
+		return nil, nil // nil means that no state is stored
 	}
 	if err := errors.Join(err, proto.Unmarshal(raw, state)); err != nil {
 		return nil, fmt.Errorf("postgres: read %s: %w", platformTable, pgclient.Describe(err))

@@ -77,7 +77,7 @@ func retryRejectedRows(ctx context.Context, s *pgtable.Set, tx pgx.Tx) error {
 	var generation int64
 	var raw []byte
 	if _, err = pgx.ForEachRow(rows, []any{&p.Concern, &key, &generation, &p.Partition, &raw}, func() error {
-		p.Generation = uint32(generation) //nolint:gosec // the stored value came from a uint32
+		p.Generation = uint32(generation)
 		c := &rkcyv1.Change{}
 		if err := proto.Unmarshal(raw, c); err != nil {
 			return fmt.Errorf("rejected change of %s %q: %w", p.Concern, key, err)

@@ -190,7 +190,7 @@ func TestConcernsAreWrittenInForeignKeyOrder(t *testing.T) {
 					[]*rkcyv1.Change{storagetest.Delete("a"), named(k, "b", "")}, "b"},
 				{[]*rkcyv1.Change{storagetest.Delete("b")}, []*rkcyv1.Change{storagetest.Delete("b")}, ""},
 			} {
-				u := update(uint64(from), c.child, step.child...) //nolint:gosec // an index is not negative
+				u := update(uint64(from), c.child, step.child...)
 				u.Batches = append(u.Batches, batch(c.parent, step.parent...))
 				if err := target.apply(t.Context(), target.releases.own, &u, false); err != nil {
 					t.Fatalf("update %d: %v", from, err)

@@ -68,12 +68,12 @@ func existing(t *testing.T, table string, columns ...string) rkcyimpl.Mapping {
 		if c.Key {
 			keyOptions = options
 		}
-		number := protowire.Number(len(numbers) + 1) //nolint:gosec // there are few columns
+		number := protowire.Number(len(numbers) + 1)
 		field := &descriptorpb.FieldDescriptorProto{
 			Name: &c.Name, Number: new(int32(number)), Type: &kind, Options: &descriptorpb.FieldOptions{},
 		}
 		if null {
-			field.Proto3Optional, field.OneofIndex = new(true), new(int32(len(message.OneofDecl))) //nolint:gosec // there are few columns
+			field.Proto3Optional, field.OneofIndex = new(true), new(int32(len(message.OneofDecl)))
 			message.OneofDecl = append(message.OneofDecl, &descriptorpb.OneofDescriptorProto{Name: new("_" + c.Name)})
 		}
 		proto.SetExtension(field.Options, rkcyv1.E_Field, options)
@@ -106,7 +106,7 @@ func put(t *testing.T, m rkcyimpl.Mapping, origin rkcyv1.Origin, values ...any) 
 	t.Helper()
 	for i, v := range values {
 		if n, ok := v.(int); ok {
-			values[i] = int32(n) //nolint:gosec // the tests use small numbers
+			values[i] = int32(n)
 		}
 	}
 	instance, err := m.Decode(values)

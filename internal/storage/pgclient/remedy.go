@@ -21,7 +21,6 @@ import (
 // no exported error type.
 const alertOp = "remote error"
 
-//nolint:gosec // not a credential
 const passwordRemedy = "supply the right password in the DSN, in a file named by its password_file=FILE parameter, or in PGPASSWORD"
 
 // connectRemedy returns the remedy for an authentication or TLS failure, or for a DSN that a pooler

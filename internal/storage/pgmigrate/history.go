@@ -83,7 +83,7 @@ func newMigrationHistory(db *sql.DB, table string, files fs.FS) (*migrationHisto
 		return nil, err
 	}
 	h := &migrationHistory{files: map[int64]migrationFile{}}
-	h.StoreExtender = store.(database.StoreExtender) //nolint:forcetypeassert // goose's own store has all methods
+	h.StoreExtender = store.(database.StoreExtender)
 	numbers, err := Numbers(files)
 	if err != nil || len(numbers) == 0 {
 		return h, err

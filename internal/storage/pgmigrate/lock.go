@@ -108,7 +108,7 @@ func (m *migrator) Connect(ctx context.Context) (driver.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &migratorConn{Conn: conn.(*stdlib.Conn), migrator: m}, nil //nolint:forcetypeassert // the connector is pgx's
+	return &migratorConn{Conn: conn.(*stdlib.Conn), migrator: m}, nil
 }
 
 type migratorConn struct {

@@ -112,7 +112,7 @@ func instanceChange(r logrecord.Record) (*rkcyv1.Change, error) {
 			r.Topic, r.Partition, r.Offset, err)
 	}
 	if c.GetKey() == "" || c.GetAfter() == nil {
-		return nil, nil //nolint:nilnil // as documented
+		return nil, nil
 	}
 	return c, nil
 }

@@ -50,7 +50,7 @@ func (g *Guard) Poll(ctx context.Context) error {
 	at, err := g.Target.Position(ctx)
 	g.failing.Store(err != nil)
 	if err != nil {
-		return nil //nolint:nilerr // Outage reports it
+		return nil
 	}
 	g.reached.Store(new(time.Now()))
 	config := g.Published()

@@ -22,7 +22,7 @@ func TestLinger(t *testing.T) {
 		// previous batch.
 		r.report()
 		r.send(r.thing("key", version))
-		r.cutNumber = uint64(r.ends[r.cutTopic]) //nolint:gosec // an offset is not negative
+		r.cutNumber = uint64(r.ends[r.cutTopic])
 		r.report()
 	}
 	testkit.Until(r, "two full batches", func() bool { return w.Status(storagetest.First).Batches == 2 })

@@ -45,7 +45,6 @@ func TestRejectedRowIsSetAside(t *testing.T) {
 			r := newRig(t, 2)
 			target, mend := open(r)
 			rude := func(key string, version uint64) {
-				//nolint:gosec // the value is too small to overflow
 				r.put(storagetest.Put(r.kind.Thing(key, map[string]any{"user": "rude", "big": int64(version)}), version))
 			}
 			r.random(300)

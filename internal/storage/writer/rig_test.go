@@ -145,7 +145,7 @@ func (r *rig) report() {
 func (r *rig) closeCut() {
 	r.Helper()
 	r.report()
-	r.cutNumber = uint64(r.ends[r.cutTopic]) //nolint:gosec // an offset is not negative
+	r.cutNumber = uint64(r.ends[r.cutTopic])
 	r.report()
 }
 
@@ -197,7 +197,7 @@ func (r *rig) numbers(partition int32, numbers ...int) (records []logrecord.Reco
 		c := r.sent[partition][n-1]
 		records = append(records, logrecord.Record{
 			Topic: r.topic, Partition: partition, Key: []byte(c.GetKey()), Value: r.marshal(c),
-			Sequence: uint64(n), //nolint:gosec // the value is never negative
+			Sequence: uint64(n),
 		})
 	}
 	return records

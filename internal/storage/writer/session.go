@@ -273,7 +273,7 @@ func (s *session) isFull() bool {
 	if s.frontier.CutNumber() <= s.position.CutNumber { // however many changes wait, no cut is complete yet
 		return false
 	}
-	tooMany := s.unapplied() >= min(s.w.size.limit, uint64(s.w.cfg.BatchMax)) //nolint:gosec // validated
+	tooMany := s.unapplied() >= min(s.w.size.limit, uint64(s.w.cfg.BatchMax))
 	return tooMany || s.collector.CutBytes() >= s.w.cfg.BatchBytes || s.collector.Overflowed()
 }
 

@@ -23,7 +23,7 @@ func (r *rig) loseMarker() (resolve func()) {
 		r.send(r.thing("other", r.want["other"].GetAfter().GetVersion()+1))
 		for i := range 3 {
 			if i == 1 {
-				r.cutNumber = uint64(r.ends[r.cutTopic]) //nolint:gosec // an offset is not negative
+				r.cutNumber = uint64(r.ends[r.cutTopic])
 			}
 			report := r.progress()
 			report.TimeMs = second(2).UnixMilli()

@@ -98,7 +98,7 @@ type instruments struct {
 
 func newInstruments(cfg Config, group string) (*instruments, error) {
 	if cfg.TracerProvider == nil && cfg.MeterProvider == nil {
-		return nil, nil //nolint:nilnil // nil means that telemetry is off
+		return nil, nil // nil means that telemetry is off
 	}
 	i := telemetry.New(cfg.MeterProvider)
 	t := &instruments{

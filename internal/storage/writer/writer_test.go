@@ -105,7 +105,7 @@ func TestIncompleteCutNumberIsHeldBack(t *testing.T) {
 	r.send(r.thing("debit", 1))
 	late := r.commit(r.thing("credit", 1))
 	r.report()
-	r.cutNumber = uint64(r.ends[r.cutTopic]) //nolint:gosec // an offset is not negative
+	r.cutNumber = uint64(r.ends[r.cutTopic])
 	half := r.progress()
 	half.Partitions = half.GetPartitions()[:1]
 	r.writeReport(half)

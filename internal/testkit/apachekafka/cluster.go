@@ -315,7 +315,7 @@ func (k *Cluster) clusterID() (string, error) {
 		return "", err
 	}
 	file := filepath.Join(k.cfg.DataDir, "cluster-id")
-	if id, err := os.ReadFile(file); err == nil && len(id) > 0 { //nolint:gosec // the path is not user input
+	if id, err := os.ReadFile(file); err == nil && len(id) > 0 {
 		return string(id), nil
 	}
 	var raw [16]byte
@@ -331,7 +331,7 @@ func (k *Cluster) clusterID() (string, error) {
 func freePorts(n int) ([]string, error) {
 	var out []string
 	for range n {
-		l, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // Listen does not block
+		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			return nil, err
 		}
@@ -358,7 +358,7 @@ func (k *Cluster) Version(ctx context.Context) (string, error) {
 	file := k.nodes[0].serverLog()
 	k.mu.Unlock()
 	for ctx.Err() == nil {
-		text, err := os.ReadFile(file) //nolint:gosec // the path is not user input
+		text, err := os.ReadFile(file)
 		if err != nil {
 			return "", fmt.Errorf("kafka: %w", err)
 		}

@@ -52,7 +52,7 @@ func StartDetached(ctx context.Context, cfg Config) (running Detached, fresh boo
 // FindDetached returns the cluster in dataDir if at least one of its brokers is running.
 func FindDetached(dataDir string) (Detached, bool) {
 	var d Detached
-	text, err := os.ReadFile(stateFile(dataDir)) //nolint:gosec // the caller chooses the directory
+	text, err := os.ReadFile(stateFile(dataDir))
 	if err != nil || json.Unmarshal(text, &d) != nil {
 		return Detached{}, false
 	}

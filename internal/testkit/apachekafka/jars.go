@@ -93,7 +93,7 @@ func (s sums) verify(dir string) error {
 }
 
 func fileSum(path string) (string, error) {
-	f, err := os.Open(path) //nolint:gosec // the file is in the download cache
+	f, err := os.Open(path)
 	if err != nil {
 		return "", err
 	}
@@ -160,7 +160,6 @@ func downloadJars(ctx context.Context, version, dir string, want sums) error {
 	if err := os.WriteFile(pom, kafkaPOM, 0o600); err != nil {
 		return fmt.Errorf("kafka: %w", err)
 	}
-	//nolint:gosec // the version has a list of checksums
 	cmd := exec.CommandContext(ctx, mvn, "-q", "-B", "-f", pom, mavenCopy, "-Dkafka.version="+version,
 		"-DincludeScope=runtime", "-DoutputDirectory="+jars)
 	if out, err := cmd.CombinedOutput(); err != nil {

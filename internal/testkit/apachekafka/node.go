@@ -130,7 +130,7 @@ func (n *node) format(ctx context.Context, clusterID string) error {
 		"-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Dlog4j2.configurationFile=" + n.logConfig(), "-cp", n.classpath,
 		"kafka.tools.StorageTool", "format", "--ignore-formatted", "--cluster-id", clusterID, "--config", n.propertiesFile(),
 	}, n.formatArgs...)
-	cmd := exec.CommandContext(ctx, n.java, args...) //nolint:gosec // this package builds the arguments
+	cmd := exec.CommandContext(ctx, n.java, args...)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("format %s: %w\n%s", n.dir, errors.Join(ctx.Err(), err), tail(out, 20))
 	}
@@ -152,7 +152,7 @@ func (n *node) start() error {
 	if !n.optimize {
 		args = append(args, "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
 	}
-	cmd := exec.Command(n.java, append(args, "kafka.Kafka", n.propertiesFile())...) //nolint:gosec // this package builds the arguments
+	cmd := exec.Command(n.java, append(args, "kafka.Kafka", n.propertiesFile())...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = n.dir, console, console
 	cmd.ExtraFiles = []*os.File{n.lock}
 	cmd.SysProcAttr = childproc.Attributes(n.detached)
@@ -246,7 +246,7 @@ func (n *node) report() string {
 }
 
 func lastBytes(path string, most int64) []byte {
-	f, err := os.Open(path) //nolint:gosec // the path is not user input
+	f, err := os.Open(path)
 	if err != nil {
 		return nil
 	}

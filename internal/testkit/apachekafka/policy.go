@@ -21,7 +21,6 @@ func (k *Cluster) addPolicy(ctx context.Context, java, classpath string) (string
 		return "", err
 	}
 	// Debian's Java runtime has the compiler's module, but not the command javac.
-	//nolint:gosec // this package builds the arguments
 	cmd := exec.CommandContext(ctx, java, "-XX:TieredStopAtLevel=1", "com.sun.tools.javac.Main", "-proc:none", "-cp", classpath, source)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("compile the topic policy, which may need a JDK: %w\n%s", err, tail(out, 20))

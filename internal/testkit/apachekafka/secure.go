@@ -46,7 +46,7 @@ func (k *Cluster) addressesOf(of func(*node) string) string {
 func (s *Secure) addTo(n *node, addrs []string, more map[string]string) (map[string]string, error) {
 	var store bytes.Buffer
 	for _, file := range []string{s.Key, s.Cert} {
-		raw, err := os.ReadFile(file) //nolint:gosec // the test chooses the path
+		raw, err := os.ReadFile(file)
 		if err != nil {
 			return nil, err
 		}

@@ -126,7 +126,7 @@ func Lag(ctx context.Context, cfg kafka.Config, group, topic string, partitions 
 	defer admin.Close()
 	tps := make([]logrecord.TopicPartition, partitions)
 	for p := range tps {
-		tps[p] = logrecord.TopicPartition{Topic: topic, Partition: int32(p)} //nolint:gosec // the value is too small to overflow
+		tps[p] = logrecord.TopicPartition{Topic: topic, Partition: int32(p)}
 	}
 	done, err := admin.GroupOffsets(ctx, group, tps)
 	if err != nil {

@@ -45,7 +45,7 @@ func Command(program, variable string, task any) (*exec.Cmd, io.Closer, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	cmd := exec.Command(program) //nolint:noctx,gosec // runs our own program, which exits when its standard input closes
+	cmd := exec.Command(program) // runs our own program, which exits when its standard input closes
 	cmd.Env = append(os.Environ(), variable+"="+string(text))
 	stdin, err := cmd.StdinPipe()
 	return cmd, stdin, err
@@ -75,7 +75,6 @@ func Build(t testing.TB, program string, flags ...string) string {
 	t.Helper()
 	dir := moduleDir(t)
 	path := filepath.Join(dir, "build", "test", strings.Join(append(flags, filepath.Base(program)), ""))
-	//nolint:gosec // the input comes from the test itself
 	cmd := exec.Command("go", append(append([]string{"build", "-ldflags=-w", "-o", path}, flags...), "./"+program)...)
 	cmd.Dir = dir
 	if out, err := cmd.CombinedOutput(); err != nil {

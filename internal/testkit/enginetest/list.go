@@ -28,12 +28,11 @@ func ListDefinition(name string) rkcyimpl.Concern {
 		return rkcyimpl.Command{
 			Name: name, ReadOnly: readOnly, NewPayload: NewList, NewResult: NewList,
 			Run: func(ctx concern.Context, instance, payload proto.Message) (proto.Message, error) {
-				return run(ctx, instance.(*List), payload.(*List)) //nolint:forcetypeassert // NewList created the message
+				return run(ctx, instance.(*List), payload.(*List))
 			},
 		}
 	}
 	return rkcyimpl.Concern{
-		//nolint:forcetypeassert // NewList created the message
 		Name: name, New: NewList, KeyOf: func(m proto.Message) string { return string(m.(*List).GetValue()) },
 		Commands: []rkcyimpl.Command{
 			own("Append", false, func(ctx concern.Context, l, payload *List) (proto.Message, error) {

@@ -89,12 +89,11 @@ func (s *services) run(ctx context.Context, r *frame.Request) *frame.Response {
 	if r.Key != "" {
 		md.Set("idempotency-key", r.Key)
 	}
-	//nolint:forcetypeassert // generated handlers pass messages
 	decode := func(in any) error { return codec.UnmarshalUntrusted(r.Body, in.(proto.Message)) }
 	out, err := m.handler(m.impl, metadata.NewIncomingContext(ctx, md), decode, nil)
 	var body []byte
 	if err == nil {
-		body, err = codec.Marshal(out.(proto.Message)) //nolint:forcetypeassert // generated handlers return messages
+		body, err = codec.Marshal(out.(proto.Message))
 	}
 	if err != nil {
 		return &frame.Response{Status: status.Convert(err)}

@@ -169,7 +169,7 @@ func (p *Pooler) launch(addr string) error {
 		return err
 	}
 	defer func() { _ = log.Close() }()
-	cmd := exec.Command(p.program, "pgbouncer.ini") //nolint:noctx,gosec // the test's cleanup kills it
+	cmd := exec.Command(p.program, "pgbouncer.ini") // the test's cleanup kills it
 	cmd.Dir, cmd.Stdout, cmd.Stderr = p.dir, log, log
 	cmd.Env = append(os.Environ(), "LC_ALL=C") // Restart looks for an English message
 	cmd.SysProcAttr = childproc.Attributes(false)

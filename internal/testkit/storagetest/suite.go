@@ -189,7 +189,6 @@ func (s *suite) everyKind() {
 	}
 	var changes []*rkcyv1.Change
 	for i, text := range awkwardStrings {
-		//nolint:gosec // the value is too small to overflow
 		changes = append(changes, Put(full(fmt.Sprintf("full-%d", i), text), uint64(i+1)))
 		if text != "" && len(text) < 500 {
 			changes = append(changes, Put(s.k.Thing(text, nil), 1))

@@ -119,6 +119,5 @@ func Delete(key string) *rkcyv1.Change {
 
 // number returns a change that writes a small instance with version n and values derived from n.
 func (k Kind) number(id string, n int) *rkcyv1.Change {
-	//nolint:gosec // the value is too small to overflow
 	return Put(k.Thing(id, map[string]any{"order": int32(n), "user": "u" + strconv.Itoa(n)}), uint64(n))
 }

@@ -118,7 +118,7 @@ func TestTypeScriptNamesMissingTool(t *testing.T) {
 	if _, err := codegen.TypeScript(t.Context(), rpgProtos, dir); err == nil || !strings.Contains(err.Error(), "install Node.js") {
 		t.Errorf("without Node.js: %v", err)
 	}
-	if err := os.WriteFile(filepath.Join(dir, "node"), nil, 0o700); err != nil { //nolint:gosec // it must be executable
+	if err := os.WriteFile(filepath.Join(dir, "node"), nil, 0o700); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := codegen.TypeScript(t.Context(), rpgProtos, dir); err == nil ||

@@ -214,7 +214,7 @@ func generatedWith(dir string) (*descriptorpb.FileDescriptorSet, error) {
 	}
 	for _, name := range names {
 		path := filepath.Join(dir, name)
-		source, err := os.ReadFile(path) //nolint:gosec // the path is inside the user's own project
+		source, err := os.ReadFile(path)
 		if err != nil {
 			return nil, err
 		}

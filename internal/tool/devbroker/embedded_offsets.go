@@ -82,7 +82,7 @@ func restoreEndOffset(partitionDir string) error {
 	}) {
 		return err
 	}
-	raw, err := os.ReadFile(filepath.Join(partitionDir, snapshotFile)) //nolint:gosec // the path is inside the data directory
+	raw, err := os.ReadFile(filepath.Join(partitionDir, snapshotFile))
 	if err != nil {
 		return err
 	}

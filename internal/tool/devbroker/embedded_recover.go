@@ -106,7 +106,7 @@ func recoverSequences(dir string) error {
 		if err != nil {
 			return fmt.Errorf("%s is not in a partition directory: %w", path, err)
 		}
-		raw, err := os.ReadFile(path) //nolint:gosec // the path is inside the data directory
+		raw, err := os.ReadFile(path)
 		if err != nil {
 			return err
 		}
@@ -154,7 +154,7 @@ const indexEntry = 15
 // truncateInvalid truncates a file to its valid prefix, whose length the callback computes. It
 // ignores a missing file.
 func truncateInvalid(path string, valid func([]byte) int) error {
-	raw, err := os.ReadFile(path) //nolint:gosec // the path is inside the data directory
+	raw, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}

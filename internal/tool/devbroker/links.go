@@ -173,7 +173,7 @@ func clientOf(in *bufio.Reader) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	n := int(int16(binary.BigEndian.Uint16(head[before:]))) //nolint:gosec // the length is signed; -1 means null
+	n := int(int16(binary.BigEndian.Uint16(head[before:]))) // the length is signed; -1 means null
 	if n <= 0 || before+2+n > in.Size() {
 		return "", nil
 	}

@@ -304,7 +304,7 @@ func (d *devLoop) build(ctx context.Context, beforeSteps sources) error {
 		return fmt.Errorf("go env: %w", err)
 	}
 	args := slices.Concat([]string{"build", "-o", d.output}, linkFlags(string(goFlags)), []string{"."})
-	cmd := exec.CommandContext(ctx, "go", args...) //nolint:gosec // the user chooses the output
+	cmd := exec.CommandContext(ctx, "go", args...)
 	// The linker keeps nearly all that it allocates, so collections only cost it time. The user's own values
 	// come last, and win.
 	cmd.Env = append([]string{"GOGC=off", "GOMEMLIMIT=1GiB"}, os.Environ()...)

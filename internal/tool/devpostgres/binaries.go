@@ -98,13 +98,12 @@ func fetchBinaries(ctx context.Context, version string, o *owner, progress func(
 		return binaries{}, err
 	}
 	// One process downloads while the others wait. The kernel releases the lock if its holder dies.
-	//nolint:gosec // the path is inside a directory that this package manages
 	lock, err := os.OpenFile(filepath.Join(cache, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return binaries{}, err
 	}
 	defer func() { _ = lock.Close() }()
-	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil { //nolint:gosec // a file descriptor fits in an int
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
 		return binaries{}, err
 	}
 	if b, err := inspect(ctx, o, filepath.Join(home, "bin")); err == nil {
@@ -207,7 +206,7 @@ func makeWorldReadable(dir string) error {
 }
 
 func freePort() (uint32, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // Listen does not block
+	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return 0, err
 	}
@@ -216,5 +215,5 @@ func freePort() (uint32, error) {
 	if !ok {
 		return 0, fmt.Errorf("cannot pick a free port: %v is not a TCP address", l.Addr())
 	}
-	return uint32(at.Port), nil //nolint:gosec // the value fits in 16 bits
+	return uint32(at.Port), nil // the value fits in 16 bits
 }

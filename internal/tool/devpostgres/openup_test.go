@@ -13,7 +13,7 @@ func TestMakeWorldReadable(t *testing.T) {
 	bin := filepath.Join(dir, "home", "bin")
 	for _, err := range []error{
 		os.MkdirAll(bin, 0o700),
-		os.WriteFile(filepath.Join(bin, "postgres"), nil, 0o700), //nolint:gosec // the file must be executable
+		os.WriteFile(filepath.Join(bin, "postgres"), nil, 0o700),
 		os.WriteFile(filepath.Join(bin, "sample.conf"), nil, 0o600),
 		os.WriteFile(outside, nil, 0o600),
 		os.Symlink(outside, filepath.Join(bin, "link")),

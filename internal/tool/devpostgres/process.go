@@ -35,7 +35,7 @@ type process struct {
 // unprivileged user s.owner.
 func (s *Server) command(ctx context.Context, program string, args ...string) *exec.Cmd {
 	closeFilesOnExec()
-	cmd := exec.CommandContext(ctx, filepath.Join(s.binaries.dir, program), args...) //nolint:gosec // path from findBinaries
+	cmd := exec.CommandContext(ctx, filepath.Join(s.binaries.dir, program), args...)
 	cmd.Dir = s.dir
 	cmd.Env = append(os.Environ(), "LC_ALL=C", "TZ=UTC")
 	attributes := &syscall.SysProcAttr{
@@ -59,7 +59,6 @@ func (s *Server) launch(ctx context.Context, addr string) (*process, error) {
 	if err := os.Rename(logPath, logPath+".old"); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err
 	}
-	//nolint:gosec // the path is inside a directory that this package manages
 	logFile, err := os.OpenFile(logPath, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
 		return nil, err
@@ -137,7 +136,7 @@ func (p *process) start() error {
 }
 
 func startError(logPath string, cause error) error {
-	text, _ := os.ReadFile(logPath) //nolint:gosec // the path is not user input
+	text, _ := os.ReadFile(logPath)
 	switch {
 	case bytes.Contains(text, []byte("could not bind")), bytes.Contains(text, []byte("Address already in use")):
 		cause = errors.Join(errPortTaken, cause)
@@ -152,7 +151,6 @@ func startError(logPath string, cause error) error {
 
 // postmaster returns the process ID and status from a data directory's postmaster.pid file.
 func postmaster(dataDir string) (pid int, status string) {
-	//nolint:gosec // the path is inside a directory that this package manages
 	text, err := os.ReadFile(filepath.Join(dataDir, "postmaster.pid"))
 	if err != nil {
 		return 0, ""

@@ -18,7 +18,7 @@ func closeFilesOnExec() {}
 func zombie(int) bool { return false }
 
 func childrenOf(pid int) []int {
-	out, err := exec.Command("pgrep", "-P", strconv.Itoa(pid)).Output() //nolint:gosec,noctx // the argument is a PID
+	out, err := exec.Command("pgrep", "-P", strconv.Itoa(pid)).Output() //nolint:gosec // the argument is a PID
 	if err != nil {
 		return nil
 	}
@@ -33,12 +33,12 @@ func childrenOf(pid int) []int {
 
 // serves reports whether pid may be a PostgreSQL server.
 func serves(pid int, _ string) bool {
-	out, err := exec.Command("ps", "-o", "comm=", "-p", strconv.Itoa(pid)).Output() //nolint:gosec,noctx // the argument is a PID
+	out, err := exec.Command("ps", "-o", "comm=", "-p", strconv.Itoa(pid)).Output() //nolint:gosec // the argument is a PID
 	return err != nil || strings.Contains(string(out), "postgres")
 }
 
 // stopped reports whether a signal has stopped the process.
 func stopped(pid int) bool {
-	out, err := exec.Command("ps", "-o", "state=", "-p", strconv.Itoa(pid)).Output() //nolint:gosec,noctx // the argument is a PID
+	out, err := exec.Command("ps", "-o", "state=", "-p", strconv.Itoa(pid)).Output() //nolint:gosec // the argument is a PID
 	return err == nil && strings.Contains(string(out), "T")
 }

@@ -210,7 +210,7 @@ func (s *Server) moveOut(dir, blocked string) (string, error) {
 func (s *Server) initialize(ctx context.Context) error {
 	passwordFile := filepath.Join(s.dir, "password")
 	if _, err := os.Stat(s.dataDir()); err == nil {
-		text, err := os.ReadFile(passwordFile) //nolint:gosec // the path is inside a directory that this package manages
+		text, err := os.ReadFile(passwordFile)
 		if err != nil {
 			return fmt.Errorf("read the password of the existing data directory: %w", err)
 		}
@@ -264,7 +264,6 @@ func (s *Server) dataDir() string { return filepath.Join(s.dir, "data") }
 
 // sameVersion returns a helpful error if the data belongs to a different major version.
 func (s *Server) sameVersion() error {
-	//nolint:gosec // the path is inside a directory that this package manages
 	text, err := os.ReadFile(filepath.Join(s.dataDir(), "PG_VERSION"))
 	if err != nil {
 		return fmt.Errorf("data directory %s: %w", s.dir, err)
@@ -392,7 +391,7 @@ func pick(addr string) (string, error) {
 	if err != nil || port != "0" {
 		return addr, err
 	}
-	l, err := net.Listen("tcp", addr) //nolint:noctx // Listen does not block
+	l, err := net.Listen("tcp", addr)
 	if err != nil {
 		return "", err
 	}

@@ -205,7 +205,7 @@ func TestPause(t *testing.T) {
 // parent starts a process that runs a server in the directory.
 func parent(t *testing.T, dir string) (cmd *exec.Cmd, server int) {
 	t.Helper()
-	cmd = exec.Command(os.Args[0], "-test.run=^$") //nolint:gosec,noctx // runs this test binary again
+	cmd = exec.Command(os.Args[0], "-test.run=^$")
 	cmd.Env = append(os.Environ(), envParent+"="+dir)
 	out, err := cmd.StdoutPipe()
 	if err != nil {
@@ -256,7 +256,7 @@ func TestStalePidFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	pidFile := filepath.Join(s.dataDir(), "postmaster.pid")
-	text, err := os.ReadFile(pidFile) //nolint:gosec // the input comes from the test itself
+	text, err := os.ReadFile(pidFile)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -175,7 +175,7 @@ func value(r *rand.Rand, c describedColumn) any {
 	case "integer":
 		return strconv.Itoa(r.IntN(1<<32) - 1<<31)
 	case "bigint":
-		return strconv.FormatInt(int64(r.Uint64()), 10) //nolint:gosec // any value is acceptable here
+		return strconv.FormatInt(int64(r.Uint64()), 10)
 	case "numeric":
 		if first == 0 {
 			first, second = 40, r.IntN(20)

@@ -30,7 +30,7 @@ func main() {
 	defer stop()
 	if err := run(ctx, os.Args[1:]); err != nil {
 		fmt.Fprintln(os.Stderr, "protogen:", err)
-		os.Exit(1) //nolint:gocritic // the deferred stop is not needed on exit
+		os.Exit(1)
 	}
 }
 

@@ -210,6 +210,6 @@ func checkout() string {
 
 // isCheckout reports whether dir contains the platform's source.
 func isCheckout(dir string) bool {
-	raw, err := os.ReadFile(filepath.Join(dir, "go.mod")) //nolint:gosec // the path is inside the user's own project
+	raw, err := os.ReadFile(filepath.Join(dir, "go.mod"))
 	return err == nil && modfile.ModulePath(raw) == modulePath
 }

@@ -49,7 +49,7 @@ func methodOf(function string) protoreflect.MethodDescriptor {
 // is r.Value with its type. It and resolve may be nil.
 func EndUserValue(rules *access.Rules, c txn.Caller, resolve access.Resolver, r *rkcyv1.Response, value *anypb.Any) (*anypb.Any, error) {
 	if value == nil || !ForSubmitter(CallOf(r)) {
-		return nil, nil //nolint:nilnil // the user sees nothing
+		return nil, nil // the user sees nothing
 	}
 	visible, err := rules.FilterResolving(c, resolve, value)
 	if value, _ = visible.(*anypb.Any); value.GetTypeUrl() == "" { // it was an invisible instance

@@ -52,7 +52,7 @@ func TestOutcomeInAnyOrder(t *testing.T) {
 		"stuck, then failed":        {list{stuckAt3, failed, stuckAt3}, failed, logreader.StateAborted, "aca", true},
 		"compensated, stuck resent": {list{stuck, compensated, stuck}, compensated, logreader.StateAborted, "???", true},
 	} {
-		random := rand.New(rand.NewPCG(1, 2)) //nolint:gosec // test data needs no secure randomness
+		random := rand.New(rand.NewPCG(1, 2))
 		for range 30 {
 			var o, erased logreader.Outcome
 			order := random.Perm(len(c.responses))

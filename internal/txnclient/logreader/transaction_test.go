@@ -18,7 +18,7 @@ import (
 
 // reduce applies all records of a transaction, interleaving the partitions at random.
 func reduce(l *memoryLog, id txn.ID, seed uint64) *logreader.Transaction {
-	random := rand.New(rand.NewPCG(seed, 0)) //nolint:gosec // test data needs no secure randomness
+	random := rand.New(rand.NewPCG(seed, 0))
 	t, decoder := &logreader.Transaction{ID: id}, logreader.NewDecoder(layout)
 	outcomes, _, _ := logreader.Reader{Log: l}.Outcomes(context.Background(), []txn.ID{id}, time.Time{})
 	t.Outcome = *outcomes[id]

@@ -194,7 +194,7 @@ func (c *Client) InFlight() int { return int(c.inFlight.Load()) }
 // responses for other edges and responses without a waiting caller. It returns an error if value is
 // not a valid Response. value must not be modified afterward.
 func (c *Client) Deliver(value []byte) error {
-	r := c.responses.Get().(*rkcyv1.Response) //nolint:forcetypeassert // the pool holds no other type
+	r := c.responses.Get().(*rkcyv1.Response)
 	if err := codec.Unmarshal(value, r); err != nil {
 		return fmt.Errorf("response record: %w", err)
 	}

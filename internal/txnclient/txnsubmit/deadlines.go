@@ -20,7 +20,7 @@ func (d deadlines) Swap(i, j int) {
 }
 
 func (d *deadlines) Push(v any) {
-	call := v.(*Call) //nolint:forcetypeassert // the heap holds no other type
+	call := v.(*Call)
 	call.index, *d = len(*d), append(*d, call)
 }
 

@@ -143,7 +143,7 @@ func (c *Client) await(ctx context.Context, b *blockedCall, s txn.Step, w waitMo
 		notify(b.id)
 	}
 	if w.never {
-		return nil, nil //nolint:nilnil // nil means that there is no outcome yet
+		return nil, nil // nil means that there is no outcome yet
 	}
 	select {
 	case <-b.done:
@@ -154,7 +154,7 @@ func (c *Client) await(ctx context.Context, b *blockedCall, s txn.Step, w waitMo
 	case <-ctx.Done():
 		return nil, unknownOutcome(ctx.Err(), b.id)
 	case <-w.until:
-		return nil, nil //nolint:nilnil // likewise
+		return nil, nil
 	}
 }
 

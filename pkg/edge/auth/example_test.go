@@ -22,7 +22,7 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer os.RemoveAll(dir) //nolint:errcheck // of an example
+	defer os.RemoveAll(dir)
 	file := filepath.Join(dir, "keys.txt")
 	if err := os.WriteFile(file, []byte(line+"\n"), 0o600); err != nil { // the file holds only the key's hash
 		log.Fatal(err)

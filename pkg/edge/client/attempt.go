@@ -70,7 +70,7 @@ func (c *Client) attemptShared(ctx context.Context, conn *grpc.ClientConn, r *re
 	header, fits := r.envelopeHeader(room[:0])
 	timeout := min(time.Until(r.deadline), frame.MaxTimeout)
 	if r.plain || !isRequest || !isResponse || !fits || timeout <= 0 || ctx.Err() != nil || codec.Size(in) > largeBytes {
-		return nil, nil //nolint:nilnil,nilerr // a plain call reports any error
+		return nil, nil
 	}
 	s := c.sharedOn(conn, header)
 	w, _ := c.waiters.Get().(*waiter)
@@ -78,7 +78,7 @@ func (c *Client) attemptShared(ctx context.Context, conn *grpc.ClientConn, r *re
 	var err error
 	w.body, err = codec.Append(w.body[:0], in)
 	if err != nil {
-		return nil, nil //nolint:nilnil,nilerr // likewise
+		return nil, nil
 	}
 	id, err := s.send(&frame.Request{Method: r.method, Key: r.key, Header: header, Timeout: timeout, Body: w.body}, w)
 	if id == 0 {

@@ -232,7 +232,7 @@ func (row failure) run(t *testing.T, shares bool) {
 		s.script <- a
 		if a.Do == "freeze" {
 			var stop func()
-			ctx, stop = context.WithTimeout(ctx, time.Second) //nolint:fatcontext // only the last attempt can freeze
+			ctx, stop = context.WithTimeout(ctx, time.Second)
 			t.Cleanup(stop)
 		}
 	}

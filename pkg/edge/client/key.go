@@ -29,7 +29,6 @@ func (c *Client) NewIdempotencyKey(ctx context.Context) (string, error) {
 	var id uuid.UUID
 	_, _ = rand.Read(id[6:])  // never fails
 	id[8] = id[8]&0x3f | 0x80 // the variant
-	//nolint:gosec // the time is after 1970
 	binary.BigEndian.PutUint64(id[:], uint64(now.UnixMilli())<<16|0x7000|uint64(id[6]&0x0f)<<8|uint64(id[7]))
 	tag, _ := ctx.Value(tagKey{}).(string)
 	return tag + id.String() + txnctx.RandomKeySuffix, nil

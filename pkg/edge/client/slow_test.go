@@ -68,7 +68,7 @@ func TestSlowReceiverDoesNotBlockOtherCalls(t *testing.T) {
 		t.Error(err)
 	}
 	for i, p := range got {
-		if p != uint64(i)+1 { //nolint:gosec // the value is never negative
+		if p != uint64(i)+1 {
 			t.Fatalf("event %d has position %d", i, p)
 		}
 	}

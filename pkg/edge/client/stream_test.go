@@ -42,7 +42,7 @@ func TestGeneratedStubsStream(t *testing.T) {
 			t.Fatal(err)
 		}
 		for p := range want {
-			if e, err := s.Recv(); err != nil || e.GetVersion() != uint64(p)+1 { //nolint:gosec // the value is too small to overflow
+			if e, err := s.Recv(); err != nil || e.GetVersion() != uint64(p)+1 {
 				t.Fatalf("%v, %v", e, err)
 			}
 		}

@@ -105,7 +105,7 @@ func (c *Clients) httpConn() *httpConn {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.http == nil {
-		transport := http.DefaultTransport.(*http.Transport).Clone() //nolint:forcetypeassert // DefaultTransport is an *http.Transport
+		transport := http.DefaultTransport.(*http.Transport).Clone()
 		c.http = &httpConn{url: c.URL(), key: c.key, client: &http.Client{Transport: transport}}
 		c.t.Cleanup(transport.CloseIdleConnections)
 	}

@@ -55,7 +55,7 @@ func (e entry) isExpired() bool { return e.expiryMs <= time.Now().UnixMilli() }
 
 // afterExpiry returns the entry's expiry, followed by data.
 func (e entry) afterExpiry(data []byte) []byte {
-	return append(binary.BigEndian.AppendUint64(nil, uint64(e.expiryMs)), data...) //nolint:gosec // it is positive
+	return append(binary.BigEndian.AppendUint64(nil, uint64(e.expiryMs)), data...)
 }
 
 // checksum protects an entry, because bbolt has checksums only for the header of its file.
@@ -88,7 +88,7 @@ func (b buckets) find(key []byte) (_ entry, found bool, _ error) {
 	if end < expiryBytes || binary.BigEndian.Uint32(stored[end:]) != checksum(key, stored[:end]) {
 		return entry{}, false, errChecksum
 	}
-	expiryMs := int64(binary.BigEndian.Uint64(stored)) //nolint:gosec // it was positive
+	expiryMs := int64(binary.BigEndian.Uint64(stored))
 	return entry{key: key, value: stored[expiryBytes:end], expiryMs: expiryMs}, true, nil
 }
 

@@ -15,7 +15,7 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer os.RemoveAll(dir) //nolint:errcheck // example
+	defer os.RemoveAll(dir)
 
 	s, err := store.New(store.Config{Dir: dir})
 	if err != nil {
@@ -31,7 +31,7 @@ func Example() {
 	if s, err = store.New(store.Config{Dir: dir}); err != nil {
 		log.Fatal(err)
 	}
-	defer s.Close() //nolint:errcheck // example
+	defer s.Close()
 	value, found, err := s.Get("motd")
 	fmt.Println(string(value), found, err)
 	// Output: welcome true <nil>

@@ -78,7 +78,7 @@ func (s *Store) Put(key string, value []byte, ttl time.Duration) error {
 		return txn.Errorf(errcode.InvalidArgument, "store: the TTL is %v; it must be positive, or 0 for no expiry", ttl)
 	}
 	return s.use(key, (*bbolt.DB).Update, func(b buckets) error {
-		return b.put(newEntry(key, value, ttl), uint64(s.cfg.MaxBytes)) //nolint:gosec // validated
+		return b.put(newEntry(key, value, ttl), uint64(s.cfg.MaxBytes))
 	})
 }
 

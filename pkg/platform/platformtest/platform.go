@@ -212,7 +212,7 @@ func (p *Platform) Send(topic, key string, value []byte) {
 	}
 	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Timeout)
 	defer cancel()
-	partition := logrecord.PartitionFor([]byte(key), int32(p.cfg.Partitions)) //nolint:gosec // the count is too small to overflow
+	partition := logrecord.PartitionFor([]byte(key), int32(p.cfg.Partitions))
 	if err := p.others.Send(ctx, topic, partition, []byte(key), value); err != nil {
 		p.t.Fatal(err)
 	}
@@ -290,7 +290,7 @@ func (p *Platform) Run(ctx context.Context, step txn.Step) (*txn.Result, error) 
 // RunFor lets txn.Submit use the platform as its runner. It returns a nil result if the transaction is still running
 // after wait.
 func (p *Platform) RunFor(ctx context.Context, step txn.Step, wait time.Duration) (*txn.Result, txn.ID, error) {
-	return p.runner.(dispatch.Runner).RunFor(ctx, step, wait) //nolint:forcetypeassert // every service gets one
+	return p.runner.(dispatch.Runner).RunFor(ctx, step, wait)
 }
 
 // Read implements postgres.Reader, using the edge's database.

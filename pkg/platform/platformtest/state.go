@@ -109,7 +109,7 @@ func (p *Platform) unread(ctx context.Context, admin *kafka.Admin) (string, map[
 	}
 	for _, c := range p.router.Config().GetSources() {
 		for n := range p.cfg.Partitions {
-			tp := logrecord.TopicPartition{Topic: c.GetTopic(), Partition: int32(n)} //nolint:gosec // the count is too small to overflow
+			tp := logrecord.TopicPartition{Topic: c.GetTopic(), Partition: int32(n)}
 			groups[names.SourceGroup(c.GetName())] = append(groups[names.SourceGroup(c.GetName())], tp)
 			if !slices.Contains(all, tp) {
 				all = append(all, tp)

@@ -137,7 +137,7 @@ func startChild(kind string, cfg, ready any) (*child, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &child{name: kind, cmd: exec.Command(exe, kind, string(raw))} //nolint:gosec // runs this same executable
+	c := &child{name: kind, cmd: exec.Command(exe, kind, string(raw))}
 	c.cmd.Stderr = os.Stderr
 	c.in, err = c.cmd.StdinPipe()
 	if err != nil {

@@ -348,7 +348,7 @@ type picker func(rnd *rand.Rand, n int) (a, b int)
 
 // zipf returns a number below n. Number k has a probability proportional to (k+1)^-1.5, so 0 has about 39%.
 func zipf(rnd *rand.Rand, n int) int {
-	return int(rand.NewZipf(rnd, 1.5, 1, uint64(n-1)).Uint64()) //nolint:gosec // the values are small and not negative
+	return int(rand.NewZipf(rnd, 1.5, 1, uint64(n-1)).Uint64())
 }
 
 func bothSidesZipf(rnd *rand.Rand, n int) (a, b int) {

@@ -15,7 +15,7 @@ func (d *deployment) closedLoop(ctx context.Context, workload string, inFlight i
 		return cell{}, err
 	}
 	// A new seed keeps a round from visiting the rows in the order in which an earlier one has stored them.
-	seed := d.o.Seed + uint64(d.acknowledged.Load()) //nolint:gosec // the count is not negative
+	seed := d.o.Seed + uint64(d.acknowledged.Load())
 	return d.measure(ctx, workload, func() (measured, error) { return load(ctx, inFlight, seed, 0, duration, nil, d.operation(c)) })
 }
 

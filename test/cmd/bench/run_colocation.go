@@ -24,7 +24,6 @@ const (
 func pay(remote float64) call {
 	return func(ctx context.Context, conn grpc.ClientConnInterface, rnd *rand.Rand) error {
 		from, to := pair(rnd, walletsPerRealm)
-		//nolint:gosec // the values are small
 		in := &bankv1.PayRequest{Realm: rnd.Int32N(realms), From: int32(from), To: int32(to), Amount: 1}
 		in.ToRealm = in.GetRealm()
 		if rnd.Float64() < remote {

@@ -104,7 +104,6 @@ func (d *deployment) interrupt(ctx context.Context, c call, end func(*child) err
 		samples[caller] = append(samples[caller], timed{at: at, took: at - sent})
 		return err
 	}
-	//nolint:gosec // the count is not negative
 	_, err = load(ctx, hotInFlight, uint64(d.acknowledged.Load()), 3*time.Second, 4*time.Second, func(last bool) error {
 		if last {
 			return nil

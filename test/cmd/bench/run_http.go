@@ -107,7 +107,7 @@ func (d *deployment) tradeOverHTTP(ctx context.Context, client *http.Client, a, 
 
 // exchangeJSON sends a request, and decodes its response into out.
 func exchangeJSON(client *http.Client, request *http.Request, out any) error {
-	response, err := client.Do(request) //nolint:gosec // the server is a child of this process
+	response, err := client.Do(request)
 	if err != nil {
 		return err
 	}

@@ -157,7 +157,6 @@ func (r *runner) goTPC(ctx context.Context, dsn string, args ...string) (string,
 		return "", err
 	}
 	password, _ := u.User.Password()
-	//nolint:gosec // the benchmark has installed the program
 	cmd := exec.CommandContext(ctx, filepath.Join(r.dir, "go-tpc"), "tpcc", "--driver", "postgres",
 		"--conn-params", "sslmode=disable",
 		"--host", u.Hostname(), "--port", u.Port(), "--user", u.User.Username(), "--password", password,

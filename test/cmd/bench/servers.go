@@ -32,7 +32,7 @@ func startPostgres(ctx context.Context, dir string, logger *slog.Logger) (*devpo
 
 // postgresPID returns the postmaster's process id.
 func postgresPID(dir string) (int, error) {
-	raw, err := os.ReadFile(filepath.Join(dir, "postgres", "data", "postmaster.pid")) //nolint:gosec // the benchmark created dir
+	raw, err := os.ReadFile(filepath.Join(dir, "postgres", "data", "postmaster.pid"))
 	if err != nil {
 		return 0, err
 	}

@@ -146,7 +146,7 @@ func runBeside(ctx context.Context, bootstrap string, args []string) error {
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 	defer signal.Stop(signals)
 
-	c := exec.Command(args[0], args[1:]...) //nolint:gosec,noctx // the user's command; the loop below stops it
+	c := exec.Command(args[0], args[1:]...) // the user's command; the loop below stops it
 	c.Env = append(os.Environ(), apachekafka.EnvKafka+"="+bootstrap)
 	c.Stdin, c.Stdout, c.Stderr = os.Stdin, os.Stdout, os.Stderr
 	if err := c.Start(); err != nil {

@@ -121,7 +121,7 @@ func (r *runner) test(ctx context.Context, c call, width int, coarse bool) error
 		return err
 	}
 	args := c.command(r.packages, width)
-	cmd := exec.CommandContext(ctx, args[0], args[1:]...) //nolint:gosec // the commands are defined in slices.go
+	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 	// Killing go would leave its test binaries running, so signal the whole process group.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGINT) }

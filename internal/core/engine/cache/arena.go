@@ -52,14 +52,14 @@ func (a *arena) allocate(size int) (location, []byte) {
 	b.items = b.items[:offset+size]
 	b.live += size
 	a.live += size
-	return location{index, uint32(offset), uint32(size)}, b.items[offset:offset] //nolint:gosec // a row is less than 4 GiB
+	return location{index, uint32(offset), uint32(size)}, b.items[offset:offset]
 }
 
 func (a *arena) addBlock(size int) (index uint32) {
 	if n := len(a.vacant); n > 0 {
 		index, a.vacant = a.vacant[n-1], a.vacant[:n-1]
 	} else {
-		index, a.blocks = uint32(len(a.blocks)), append(a.blocks, block{}) //nolint:gosec // there are far fewer blocks
+		index, a.blocks = uint32(len(a.blocks)), append(a.blocks, block{})
 	}
 	a.blocks[index].items = make([]byte, 0, size)
 	a.capacity += size
@@ -90,7 +90,7 @@ func (a *arena) isWasteful() bool { return a.capacity-a.live > a.live/wasteShare
 // round, which gives each block the longest time to empty by itself.
 func (a *arena) sparse() uint32 {
 	for {
-		a.hand = (a.hand + 1) % uint32(len(a.blocks)) //nolint:gosec // see addBlock
+		a.hand = (a.hand + 1) % uint32(len(a.blocks))
 		if b := &a.blocks[a.hand]; cap(b.items)-b.live > b.live/wasteShare && !a.isOpen(a.hand) {
 			return a.hand
 		}

@@ -86,7 +86,7 @@ func newEntries() entries {
 func (s *entries) at(id entryID) *entry { return &s.chunks[id/chunkEntries][id%chunkEntries] }
 
 // end returns the id that follows the last entry.
-func (s *entries) end() entryID { return lists + entryID(s.used+s.free) } //nolint:gosec // 2^32 entries would take 288 GiB
+func (s *entries) end() entryID { return lists + entryID(s.used+s.free) }
 
 func (s *entries) bucket(hash uint32) *entryID { return &s.buckets[int(hash)&(len(s.buckets)-1)] }
 
@@ -103,7 +103,7 @@ func (s *entries) link(id, list, newer entryID) {
 	}
 	e, next := s.at(id), s.at(newer)
 	s.at(e.older).newer, s.at(e.newer).older = e.newer, e.older
-	e.older, e.newer, e.list = next.older, newer, uint8(list) //nolint:gosec // less than lists
+	e.older, e.newer, e.list = next.older, newer, uint8(list)
 	s.at(e.older).newer, next.older = id, id
 }
 
@@ -145,7 +145,7 @@ func (s *entries) remove(id entryID) {
 
 // rehash replaces the buckets with at least n new ones.
 func (s *entries) rehash(n int) {
-	s.buckets = make([]entryID, 1<<bits.Len(uint(max(n, 8)-1))) //nolint:gosec // positive
+	s.buckets = make([]entryID, 1<<bits.Len(uint(max(n, 8)-1)))
 	for id := lists; id < s.end(); id++ {
 		if e := s.at(id); !e.in(freeList) {
 			first := s.bucket(e.hash)
@@ -160,7 +160,7 @@ func (s *entries) isWasteful() bool { return s.free > s.used/8+chunkEntries }
 // shrink releases the memory of the free entries, by moving the last entries to their places. It calls moved with the
 // old and the new id of each.
 func (s *entries) shrink(moved func(from, to entryID)) {
-	end := s.end() - entryID(s.free) //nolint:gosec // see end
+	end := s.end() - entryID(s.free)
 	hole := s.oldest(freeList)
 	for id := end; id < s.end(); id++ {
 		e := s.at(id)

@@ -208,7 +208,7 @@ func (t *Table) Write(key string, in Instance, number, batch uint64) {
 	}
 	t.writes = append(t.writes, w)
 	if e.pending == 0 { // otherwise an earlier write is still uncommitted, and decides what they see
-		e.pending = uint32(len(t.writes)) //nolint:gosec // a few batches
+		e.pending = uint32(len(t.writes))
 	}
 	t.store(id, key, in)
 	t.view.mu.Unlock()
@@ -234,7 +234,7 @@ func (t *Table) Commit(batch uint64) {
 	t.writes = slices.Delete(t.writes, 0, n)
 	// The remaining writes have moved. Going backward leaves each entry with its oldest one.
 	for i, w := range slices.Backward(t.writes) {
-		t.entries.at(w.id).pending = uint32(i + 1) //nolint:gosec // a few batches
+		t.entries.at(w.id).pending = uint32(i + 1)
 	}
 	t.view.wake()
 }

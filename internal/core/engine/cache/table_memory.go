@@ -3,7 +3,7 @@ package cache
 import "hash/maphash"
 
 func (t *Table) hash(key string) uint32 {
-	return uint32(maphash.String(t.seed, key)) //nolint:gosec // the low bits suffice
+	return uint32(maphash.String(t.seed, key))
 }
 
 // find returns the entry of a key, or none.
@@ -151,9 +151,9 @@ func (t *Table) evacuate(index uint32) {
 	for offset := 0; b.live > 0; {
 		it := item(b.items[offset:])
 		_, size := it.decode()
-		from := location{index, uint32(offset), uint32(size)} //nolint:gosec // at most maxBlockBytes
+		from := location{index, uint32(offset), uint32(size)} // at most maxBlockBytes
 		// A block does not record which items are live. An item is if an entry in its bucket still points to it.
-		id := *t.entries.bucket(uint32(maphash.Bytes(t.seed, it.key()))) //nolint:gosec // as in Table.hash
+		id := *t.entries.bucket(uint32(maphash.Bytes(t.seed, it.key())))
 		for id != none && t.entries.at(id).at != from {
 			id = t.entries.at(id).chain
 		}

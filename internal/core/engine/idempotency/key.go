@@ -26,7 +26,7 @@ func DigestOf(key string) Digest {
 // Hash returns 63 bits of the digest. The result is negative, which
 // distinguishes it from the index term of a timestamp.
 func (d Digest) Hash() int64 {
-	return int64(binary.LittleEndian.Uint64(d[:])) | math.MinInt64 //nolint:gosec // the conversion only reinterprets the bits
+	return int64(binary.LittleEndian.Uint64(d[:])) | math.MinInt64
 }
 
 // Timestamp returns the time in a key, as Unix time in milliseconds, if the
@@ -49,7 +49,7 @@ func Timestamp(key string) (ms int64, ok bool) {
 		return 0, false
 	}
 	id, err := uuid.Parse(key[:size])
-	ms = int64(binary.BigEndian.Uint64(id[:]) >> 16) //nolint:gosec // the value fits in 48 bits
+	ms = int64(binary.BigEndian.Uint64(id[:]) >> 16) // the value fits in 48 bits
 	return ms, err == nil && ms > 0 && id.Variant() == uuid.RFC4122
 }
 

@@ -129,7 +129,7 @@ func (s *Store) Bytes() int64 { return s.bytes }
 func (s *Store) Find(key string, d Digest) (_ *rkcyv1.IdempotencyRecord, err error) {
 	id, ok := s.index[d]
 	if !ok {
-		return nil, nil //nolint:nilnil // nil means that the record is not in memory
+		return nil, nil // nil means that the record is not in memory
 	}
 	entries, search := s.open.entries, NewSearch(key)
 	if id < s.openID() { // otherwise it is in the open block, which is not compressed yet
@@ -224,5 +224,5 @@ func AddTerms(f *sketch.Bloom, terms []int64) {
 }
 
 func filterHash(term int64) uint64 {
-	return uint64(term) << 1 //nolint:gosec // drops the sign, which is constant
+	return uint64(term) << 1 // drops the sign, which is constant
 }

@@ -64,7 +64,7 @@ func (h timerHeap[O]) Swap(i, j int) {
 
 func (h *timerHeap[O]) Push(x any) {
 	var o O
-	t := x.(*Timer) //nolint:forcetypeassert // only timers are pushed
+	t := x.(*Timer)
 	*o.index(t) = len(*h)
 	*h = append(*h, t)
 }

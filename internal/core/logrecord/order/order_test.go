@@ -114,7 +114,6 @@ func TestState(t *testing.T) {
 				if r.key == order.SnapshotKey {
 					n, _ := strconv.Atoi(r.value)
 					var err error
-					//nolint:gosec // the value is too small to overflow
 					if value, err = proto.Marshal(&rkcyv1.StateRecord{
 						Kind: &rkcyv1.StateRecord_Snapshot{Snapshot: &rkcyv1.Snapshot{Records: uint32(n)}},
 					}); err != nil {

@@ -42,7 +42,6 @@ func Edge(now time.Time) uint64 {
 // on the dead letter's time, because offsets repeat if the topic is deleted and recreated.
 func Redrive(topic string, offset, timeMs int64) (id, number uint64) {
 	const block = 4096
-	//nolint:gosec // the value is never negative
 	return hash(topic, offset/block, timeMs/quantity.CeilMs(time.Hour)) | kindRedrive, uint64(offset%block) + 1
 }
 

@@ -101,7 +101,7 @@ func CheckAccessLog(mode string) error {
 // reading the connection until a method returns, and a method that ignores its context may never
 // return.
 func (c Config) MaxStreams() uint32 {
-	return uint32(min(c.MaxInFlight+2*c.MaxSubscriptions+1, math.MaxInt32)) //nolint:gosec // the value is never negative
+	return uint32(min(c.MaxInFlight+2*c.MaxSubscriptions+1, math.MaxInt32))
 }
 
 // Route is an application's own HTTP handler. See service.Route.

@@ -77,7 +77,7 @@ func versionIn(tag string) (uint64, bool) {
 // parseTags parses an If-Match or If-None-Match header. It returns nil if the header is absent.
 func parseTags(name string, values []string) (*tags, error) {
 	if len(values) == 0 {
-		return nil, nil //nolint:nilnil // nil means that the header is absent
+		return nil, nil // nil means that the header is absent
 	}
 	text := strings.TrimSpace(strings.Join(values, ","))
 	if text == "*" {
@@ -157,7 +157,7 @@ func (o *requestOptions) condition(read bool) (*txn.Precondition, error) {
 		p.OtherThan = o.ifNoneMatch.versions()
 	}
 	if len(p.GetVersions()) == 0 && len(p.GetOtherThan()) == 0 && !p.GetExists() && !p.GetAbsent() {
-		return nil, nil //nolint:nilnil // nil means no precondition
+		return nil, nil // nil means no precondition
 	}
 	return p, nil
 }

@@ -62,7 +62,7 @@ type message struct {
 // newMessage returns a message that the caller must release.
 func newMessage(conn *ConnCtx) *message {
 	m := &message{}
-	m.Lifetime, m.end = context.WithCancel(conn.Ctx) //nolint:gosec // release calls it
+	m.Lifetime, m.end = context.WithCancel(conn.Ctx) // release calls it
 	return m.retain()
 }
 

@@ -204,7 +204,7 @@ func (c *Invoker) withOptions(ctx context.Context, r *RequestCtx, in any, next g
 	// Ask o whether a transaction continues asynchronously. The runner signals that with errAccepted, but the
 	// handler may have replaced that error with another, so the value of err cannot be relied on.
 	if o.reportApplied(ctx) && err != nil {
-		return m.Output.New().Interface(), nil //nolint:nilerr // the error only signals an asynchronous transaction
+		return m.Output.New().Interface(), nil // the error only signals an asynchronous transaction
 	}
 	if err != nil && !m.appliesRules && o.isForeignCommit(ctx, err) { // it may come from the method or from an interceptor
 		return nil, rpcstatus.UnfinishedError{Err: err}

@@ -33,7 +33,7 @@ type subscriptions struct {
 
 func newSubscriptions(table *admission.Table, slowReader time.Duration, mapper rpcstatus.Mapper) *subscriptions {
 	w := &subscriptions{admission: table, slowReader: slowReader, errorMapper: mapper}
-	w.drain, w.end = context.WithCancel(context.Background()) //nolint:gosec // the gateway calls it when it drains
+	w.drain, w.end = context.WithCancel(context.Background()) // the gateway calls it when it drains
 	return w
 }
 

@@ -62,7 +62,7 @@ func (o Observer) Prepare(m *Method) {
 	}
 }
 
-func codeName(c codes.Code) string { return rpccode.Code(c).String() } //nolint:gosec // codes are small
+func codeName(c codes.Code) string { return rpccode.Code(c).String() }
 
 // maxTraceState is the length of a tracestate header that W3C Trace Context asks to be passed on. A longer one is
 // dropped, because a client could pad it to 16 KiB, which each record of its transaction and the history would keep.
@@ -82,7 +82,7 @@ func (o Observer) begin(r *RequestCtx) {
 		}
 		ctx = propagation.TraceContext{}.Extract(ctx, carrier)
 	}
-	_, r.span = o.tracer.Start(ctx, r.Target.Name[1:], r.Target.spanOptions...) //nolint:spancheck // observer.end ends it
+	_, r.span = o.tracer.Start(ctx, r.Target.Name[1:], r.Target.spanOptions...) // observer.end ends it
 	if sc := r.span.SpanContext(); sc.IsValid() {
 		r.setHeader(txnctx.HeaderTraceparent, traceparent(sc))
 	}

@@ -35,7 +35,7 @@ func (g *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer func() {
 		switch p := recover(); p {
 		case nil:
-		case http.ErrAbortHandler: //nolint:errorlint // compared by identity in net/http, too
+		case http.ErrAbortHandler: // compared by identity in net/http, too
 			panic(p)
 		default:
 			st := g.ErrorMapper.Panicked(r.Context(), r.Method+" "+r.URL.Path, p)
@@ -276,7 +276,7 @@ func parseTimeout(text string) (time.Duration, error) {
 		case digits > uint64(dispatch.MaxTimeout/unit):
 			return 0, fmt.Errorf("grpc-timeout %q is longer than the maximum of %v", text, dispatch.MaxTimeout)
 		default:
-			return time.Duration(digits) * unit, nil //nolint:gosec // the value is below 24 h
+			return time.Duration(digits) * unit, nil // the value is below 24 h
 		}
 	}
 	return 0, fmt.Errorf("grpc-timeout %q is not valid; use a positive number of up to 8 digits followed by H, M, S, m, u or n", text)

@@ -55,7 +55,7 @@ func (g *Handler) serveTransfer(w http.ResponseWriter, r *http.Request, m *dispa
 		_ = http.NewResponseController(w).SetWriteDeadline(time.Unix(1, 0))
 		panic(http.ErrAbortHandler)
 	case sending:
-		_, _ = w.Write(call.Response) //nolint:gosec // the application's own response
+		_, _ = w.Write(call.Response)
 	case receiving:
 		g.respondEarly(w, r, func() { respondToRoute(w, c, call) })
 	default:
@@ -83,7 +83,7 @@ func respondToRoute(w http.ResponseWriter, c *dispatch.RouteCall, call *dispatch
 	}
 	c.SendHeader(call.ResponseHeader)
 	if len(call.Response) > 0 {
-		_, _ = w.Write(call.Response) //nolint:gosec // the application's own response
+		_, _ = w.Write(call.Response)
 	}
 }
 

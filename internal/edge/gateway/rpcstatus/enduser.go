@@ -24,7 +24,6 @@ var retryDetails = []string{errdetail.TxnID, errdetail.ErrorID, errdetail.RetryA
 // the server is at fault, the message is replaced. Otherwise it loses its notes for staff.
 func (f Mapper) endUserStatus(ctx context.Context, st *status.Status) *status.Status {
 	if !access.WithholdsMessage(TxnCode(st.Code()), outcome.Info(st).GetMetadata()) {
-		//nolint:forcetypeassert // Filter keeps the type
 		visible := f.Rules.Filter(access.CallerFrom(ctx), st.Proto()).(*spb.Status)
 		visible.Message = Elide(f.Notes.Withhold(visible.GetMessage()), maxEndUserMessage)
 		return status.FromProto(visible)

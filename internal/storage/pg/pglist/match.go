@@ -56,7 +56,7 @@ func (q *Query) countMatches(
 ) (count uint64, ok bool, err error) {
 	matching, noColumn := q.matching(filter)
 	if noColumn != nil {
-		return 0, false, nil //nolint:nilerr // the job can still evaluate the filter in memory
+		return 0, false, nil // the job can still evaluate the filter in memory
 	}
 	trial, err := db.Begin(ctx) // a savepoint, to which the settings are confined
 	if err != nil {

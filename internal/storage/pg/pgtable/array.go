@@ -119,7 +119,7 @@ func Int8Array(length int, at func(i int) int64) *Array {
 }
 
 func AppendSized[T string | []byte](b []byte, v T) []byte {
-	return append(binary.BigEndian.AppendUint32(b, uint32(len(v))), v...) //nolint:gosec // a value is far smaller than 2 GiB
+	return append(binary.BigEndian.AppendUint32(b, uint32(len(v))), v...)
 }
 
 func Append4(b []byte, v uint32) []byte {
@@ -130,7 +130,7 @@ func Append8(b []byte, v uint64) []byte {
 	return binary.BigEndian.AppendUint64(append(b, 0, 0, 0, 8), v)
 }
 
-func AppendInt8(b []byte, v int64) []byte { return Append8(b, uint64(v)) } //nolint:gosec // the same bits
+func AppendInt8(b []byte, v int64) []byte { return Append8(b, uint64(v)) }
 
 // arrayCodec extends the driver's codec of an array type to values of type *array.
 type arrayCodec struct{ *pgxtype.ArrayCodec }
@@ -143,7 +143,6 @@ func RegisterArrays(_ context.Context, conn *pgx.Conn) error {
 		pgxtype.Float4ArrayOID, pgxtype.Float8ArrayOID, pgxtype.ByteaArrayOID, pgxtype.TimestamptzArrayOID,
 	} {
 		t, _ := types.TypeForOID(oid)
-		//nolint:forcetypeassert // built in
 		types.RegisterType(&pgxtype.Type{Name: t.Name, OID: oid, Codec: arrayCodec{t.Codec.(*pgxtype.ArrayCodec)}})
 	}
 	return nil
@@ -159,11 +158,11 @@ func (c arrayCodec) PlanEncode(m *pgxtype.Map, oid uint32, format int16, value a
 
 // Encode implements pgxtype.EncodePlan.
 func (c arrayCodec) Encode(value any, b []byte) ([]byte, error) {
-	a := value.(*Array) //nolint:forcetypeassert // see PlanEncode
+	a := value.(*Array)
 	b = slices.Grow(b, a.Reserve)
 	// The header has the number of dimensions, a flag for NULLs that the server ignores, the type of the elements, and
 	// the length and lower bound of the dimension.
-	for _, n := range [...]uint32{1, 1, c.ElementType.OID, uint32(a.Length), 1} { //nolint:gosec // far fewer than 2^31 rows
+	for _, n := range [...]uint32{1, 1, c.ElementType.OID, uint32(a.Length), 1} {
 		b = binary.BigEndian.AppendUint32(b, n)
 	}
 	for i := range a.Length {

@@ -36,7 +36,7 @@ func LayoutHash(index rkcyimpl.Mapping) int64 {
 	if index.Index.Layout == "" {
 		return 0
 	}
-	return int64(xxhash.Sum64String(index.Index.Layout) >> 1) //nolint:gosec // the value has 63 bits
+	return int64(xxhash.Sum64String(index.Index.Layout) >> 1)
 }
 
 // QueueComplete adds a statement that fails if reads could miss rows: because of row-level security, or because t is an

@@ -75,13 +75,13 @@ func (m Model) Encode() (raw []byte, err error) {
 	if err != nil {
 		return nil, err
 	}
-	return json.Marshal(m) //nolint:musttag // the names of rkcyimpl.Column's fields are public API
+	return json.Marshal(m)
 }
 
 // DecodeModel is the inverse of model.encode.
 func DecodeModel(raw []byte) (*Model, error) {
 	m, set := &Model{}, &descriptorpb.FileDescriptorSet{}
-	if err := json.Unmarshal(raw, m); err != nil { //nolint:musttag // see encode
+	if err := json.Unmarshal(raw, m); err != nil {
 		return nil, err
 	}
 	if err := proto.Unmarshal(m.Types, set); err != nil {

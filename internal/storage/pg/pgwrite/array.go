@@ -26,7 +26,7 @@ func columnArray(columns []rkcyimpl.Column, rows []Row, c int) *pgtable.Array {
 			if wide {
 				return pgtable.AppendInt8(b, int64(v))
 			}
-			return pgtable.Append4(b, uint32(v)) //nolint:gosec // the same bits
+			return pgtable.Append4(b, uint32(v))
 		case int64:
 			return pgtable.AppendInt8(b, v)
 		case float32:

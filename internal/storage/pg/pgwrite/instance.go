@@ -21,7 +21,7 @@ const platformBytes = 24
 func platformValues(rows []Row) (versions, times *pgtable.Array) {
 	const epochMs = 946_684_800_000 // PostgreSQL counts microseconds from the year 2000
 	versions = pgtable.Int8Array(len(rows), func(i int) int64 {
-		return int64(rows[i].Change.Change.GetAfter().GetVersion()) //nolint:gosec // encodeRow has checked the range
+		return int64(rows[i].Change.Change.GetAfter().GetVersion()) // encodeRow has checked the range
 	})
 	return versions, pgtable.Int8Array(len(rows), func(i int) int64 {
 		return (rows[i].Change.Change.GetEffectiveTimeMs() - epochMs) * 1000

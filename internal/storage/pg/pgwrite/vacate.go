@@ -56,7 +56,7 @@ type conflict struct {
 func conflictOf(ctx context.Context, s *pgtable.Set, db pgtable.Querier, cause error) (*conflict, error) {
 	e, ok := errors.AsType[*pgconn.PgError](cause)
 	if !ok || e.Code != pgclient.UniqueViolation && e.Code != pgclient.ExclusionViolation {
-		return nil, nil //nolint:nilnil // nil means another kind of error
+		return nil, nil // nil means another kind of error
 	}
 	var names, used, equal []string
 	for _, m := range s.Mappings {
@@ -65,7 +65,7 @@ func conflictOf(ctx context.Context, s *pgtable.Set, db pgtable.Querier, cause e
 	var at, stored int
 	if err := db.QueryRow(ctx, selectIndex, e.SchemaName, e.ConstraintName,
 		names).Scan(&at, &used, &equal, &stored); errors.Is(err, pgx.ErrNoRows) {
-		return nil, nil //nolint:nilnil // the index belongs to another table
+		return nil, nil // the index belongs to another table
 	} else if err != nil {
 		return nil, err
 	}
