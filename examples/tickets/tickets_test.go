@@ -76,6 +76,8 @@ func watchOffer(ctx context.Context, c *client.Client, draw func(*pb.Offer, erro
 	return client.SubscribeQuery(ctx, c, pb.TicketsService_Availability_FullMethodName, request, draw)
 }
 
+var _ = watchOffer // the reference of the clients quotes it
+
 func TestOnlyStaffCreateSeats(t *testing.T) {
 	e := edgetest.Start(t, edgetest.Config{
 		Services: application().Services, Runner: newRunner(t), RequireCredentials: true,

@@ -80,7 +80,8 @@ func (e *embedded) startDatabase(ctx context.Context, dir string, logger *slog.L
 		return errors.Join(err, e.stop())
 	case dsn != "":
 		e.dsn = dsn
-		_, _ = terminal.Fprintf(progress, "using the database %s, as recorded in %s\n", pgclient.Redact(dsn), filepath.Join(dir, datadir.DSNFile))
+		_, _ = terminal.Fprintf(progress, "using the database %s, as recorded in %s\n",
+			pgclient.Redact(dsn), filepath.Join(dir, datadir.DSNFile))
 		return nil
 	}
 	dsn, stop, err := e.servers.StartDatabase(ctx, filepath.Join(dir, datadir.DatabaseDir), logger, func(text string) {

@@ -133,7 +133,9 @@ func TestFileRecipes(t *testing.T) {
 	}
 	credits.Routes = append(credits.Routes,
 		service.Route{Pattern: "GET /series", EndUsers: true, MaxResponseBytes: 100 << 20, Handler: exportSeries})
-	p := platformtest.Start(t, platformtest.Config{Application: app, Partitions: 1, DSN: platformtest.Database(t), RequireCredentials: true})
+	p := platformtest.Start(t, platformtest.Config{
+		Application: app, Partitions: 1, DSN: platformtest.Database(t), RequireCredentials: true,
+	})
 	for _, name := range []string{"ann", "bob"} {
 		must(txn.Do(t.Context(), p, pb.AccountCreate(&pb.Account{Id: name})))
 		for _, month := range []string{"1", "2"} {

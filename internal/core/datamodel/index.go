@@ -290,7 +290,8 @@ func (s *Concern) checkScan(caller txn.Caller, step *rkcyv1.Step) *txn.Error {
 	}
 	return txn.Errorf(errcode.PermissionDenied,
 		"this list of index %s could reveal instances or fields of %s that the caller may not see%s",
-		s.Definition.Name, s.Definition.IndexOf.Name, staffnote.New("with AsCaller, its \"by\" fields must select the caller's own instances, "+
+		s.Definition.Name, s.Definition.IndexOf.Name,
+		staffnote.New("with AsCaller, its \"by\" fields must select the caller's own instances, "+
 			"or the index must use only fields that the caller sees in all of them"))
 }
 

@@ -257,7 +257,8 @@ func (env *environment) checkRoomToWait(p *partition, key string) *txn.Error {
 	instanceLimit := env.cfg.waitingBytes / 4
 	switch limit := env.waitingLimit(p); {
 	case p.locks.WaiterBytes() > limit:
-		return txnstate.ErrOverloaded("more than %d MiB of transactions are waiting for locks, which is the limit of a partition", limit>>20)
+		return txnstate.ErrOverloaded(
+			"more than %d MiB of transactions are waiting for locks, which is the limit of a partition", limit>>20)
 	case p.locks.WaiterBytesOn(key) > instanceLimit: // leave room for waiters on other instances
 		return txn.Errorf(errcode.ResourceExhausted,
 			"more than %d MiB of transactions are waiting for %s %q, which is the limit for one instance; try again later",

@@ -33,7 +33,7 @@ func (b Heartbeat) AwaitTurn(ctx context.Context, turn *budget.Turn) error {
 			sending <- struct{}{}
 			if err := b.Send(); err != nil {
 				cancel()
-				<-granted
+				<-granted //nolint:errcheck // the failed send is the stream's error
 				turn.End()
 				return err
 			}

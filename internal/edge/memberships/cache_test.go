@@ -86,7 +86,8 @@ func (r *rig) account(user string) budget.Account {
 }
 
 func (r *rig) as(user string) context.Context {
-	return txn.WithCaller(budget.With(r.t.Context(), r.account(user)), txn.Caller{ID: "jwt:" + user, Name: user, Tenant: "north", EndUser: true})
+	return txn.WithCaller(budget.With(r.t.Context(), r.account(user)),
+		txn.Caller{ID: "jwt:" + user, Name: user, Tenant: "north", EndUser: true})
 }
 
 func (r *rig) role(user string) (string, error) {

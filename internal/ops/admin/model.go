@@ -211,16 +211,20 @@ func (m *Model) column(name string) (c Column, _ error) {
 // Object returns the JSON object that has one text for each column. A list, a map or a message is given as JSON. An
 // empty text becomes null if isPatch is true, and is otherwise left out, so that it creates no message around its field.
 func Object(columns []Column, texts []string, isPatch bool) ([]byte, error) {
+	if len(texts) != len(columns) {
+		return nil, fmt.Errorf("there are %d values for %d columns", len(texts), len(columns))
+	}
 	object := map[string]any{}
-	for i, c := range columns {
-		if texts[i] == "" && !isPatch {
+	for i, text := range texts {
+		c := columns[i]
+		if text == "" && !isPatch {
 			continue
 		}
-		if !utf8.ValidString(texts[i]) { // package json would replace the invalid bytes
+		if !utf8.ValidString(text) { // package json would replace the invalid bytes
 			return nil, fmt.Errorf("the value of %s is not valid UTF-8", strings.Join(c.path, "."))
 		}
-		if c.isMalformedTime(texts[i]) { // protojson would name neither the field nor the format
-			return nil, fmt.Errorf("%s: %q is not a time like 2030-01-02T15:04:05Z", strings.Join(c.path, "."), texts[i])
+		if c.isMalformedTime(text) { // protojson would name neither the field nor the format
+			return nil, fmt.Errorf("%s: %q is not a time like 2030-01-02T15:04:05Z", strings.Join(c.path, "."), text)
 		}
 		at := object
 		for _, name := range c.path[:len(c.path)-1] {
@@ -231,7 +235,7 @@ func Object(columns []Column, texts []string, isPatch bool) ([]byte, error) {
 			}
 			at = inner
 		}
-		at[c.path[len(c.path)-1]] = c.value(texts[i])
+		at[c.path[len(c.path)-1]] = c.value(text)
 	}
 	return json.Marshal(object)
 }
