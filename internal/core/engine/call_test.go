@@ -154,7 +154,7 @@ func TestExternalCallFails(t *testing.T) {
 func TestReplayedRefusalAfterTakeoverNeedsNoOperator(t *testing.T) {
 	for replays, want := range map[bool]string{true: errdetail.SagaCompensated, false: errdetail.SagaStuck} {
 		x := newTable(t)
-		refusal := txn.Errorf(errcode.FailedPrecondition, "declined")
+		refusal := txn.Errorf(errcode.FailedPrecondition, "declined").With(errdetail.Outcome, errdetail.OutcomeKept)
 		if replays {
 			refusal = refusal.With(errdetail.StoredResponse, "true")
 		}
@@ -166,8 +166,8 @@ func TestReplayedRefusalAfterTakeoverNeedsNoOperator(t *testing.T) {
 		x.takeOver("beta")
 		x.restAll()
 		wantSaga(t, s, errcode.FailedPrecondition, want)
-		if e := s.response.GetError(); e.GetDetails()[errdetail.StoredResponse] != "" {
-			t.Errorf("the saga passes the marker on: %v", e)
+		if e := s.response.GetError(); e.GetDetails()[errdetail.StoredResponse] != "" || e.GetDetails()[errdetail.Outcome] != "" {
+			t.Errorf("the saga passes the service's markers on: %v", e)
 		}
 	}
 }
