@@ -209,3 +209,21 @@ func TestFlowControlIgnoresAStalledDatabase(t *testing.T) {
 		t.Error("the metric does not show the lag")
 	}
 }
+
+// The load is more than half of the database's rate, so it needs over a minute to catch up.
+func TestFlowControlIgnoresAnOutage(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it takes a minute and a half")
+	}
+	const perSecond = 10
+	p := newSlowPlatform(t)
+	p.write("before", true, perSecond, 2*time.Second)
+	p.execute(`CREATE FUNCTION down() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE cannot_connect_now; END $$;
+CREATE TRIGGER down BEFORE INSERT ON player EXECUTE FUNCTION down()`)
+	during := p.write("during", true, perSecond, time.Minute)
+	p.execute("DROP TRIGGER down ON player")
+	after := p.write("after", true, perSecond, 20*time.Second)
+	if during.refused+after.refused > 0 || max(during.slowest, after.slowest) > time.Second || during.maxLag < 50*time.Second {
+		t.Error("want every write admitted within a second, although the database lags by a minute")
+	}
+}
