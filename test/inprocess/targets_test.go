@@ -124,7 +124,7 @@ func TestTargetOutageDoesNotBlockOtherTarget(t *testing.T) {
 	// has reports whether a database has the latest change.
 	has := func(name string) bool {
 		text, err := dump(t, dsn[name])
-		return err == nil && strings.Contains(text, fmt.Sprintf(",mark-%d,", done-1))
+		return err == nil && strings.Contains(text, fmt.Sprintf(`""mark-%d""`, done-1)) // a row's text doubles the quotes of JSON
 	}
 	failing := func(name string) (failing bool) {
 		for _, s := range n.StorageStatus() {
