@@ -104,6 +104,9 @@ func (q *query) execute(ctx context.Context, payer budget.Account, o origin, why
 			payer.ChargeRerun(q.cost)
 		}
 	}
+	if why != rkcyv1.LiveRun_LIVE_RUN_FIRST { // the rate of requests limits first runs
+		payer.ChargeRerun(budget.RerunPrice)
+	}
 	result := &Result{Roles: reads.GetRoles()}
 	if err != nil {
 		// The id differs in each run, and belongs to the payer. A read has no outcome about which to be in doubt.

@@ -61,6 +61,7 @@ func (s *Service) follow(out grpc.ServerStream, h *hubs, beat livelist.Heartbeat
 			if err := beat.AwaitTurn(ctx, sub.turn); err != nil {
 				return err
 			}
+			budget.From(ctx).ChargeRerun(budget.UpdatePrice)
 		}
 	})
 }
