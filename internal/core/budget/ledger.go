@@ -72,6 +72,8 @@ type Ledger struct {
 	start time.Time
 	// These have one permit for each Account.key; see BeginQuery and Turn.
 	queries, turns, updates semaphore.Keyed[uint64]
+	// largeTurns has an element for each Turn that works on a large value.
+	largeTurns chan struct{}
 
 	mu sync.Mutex
 	// rates holds CallerLimit.budget_ms by entry.
@@ -99,6 +101,8 @@ func NewLedger() *Ledger {
 		queries: semaphore.Keyed[uint64]{Permits: 1},
 		turns:   semaphore.Keyed[uint64]{Permits: 1},
 		updates: semaphore.Keyed[uint64]{Permits: 1},
+
+		largeTurns: make(chan struct{}, maxLargeTurns),
 	}
 }
 

@@ -12,6 +12,10 @@ import (
 // for reading its data by then. Without a margin, that alone would refuse every retry that comes as soon as it may.
 const maxOverdraft = window / 20
 
+// At most maxLargeTurns callers at a time decode a value of largeValue bytes or more. That can take ten times its size in
+// memory, and 50 callers who spend their savings at once would also leave no core for anybody else.
+const maxLargeTurns, largeValue = 4, 64 << 10
+
 // Turn is how a subscription pays for making its events: for decoding, masking and encoding them, whether or not it then
 // sends one. One change can concern hundreds of a caller's subscriptions, and nobody knows in advance what an event
 // costs. Only one subscription of a caller therefore has its turn at a time, and pays before the next one begins.
@@ -26,6 +30,8 @@ type Turn struct {
 	release func()
 	// began is the start of the turn, plus the time that is not charged.
 	began time.Time
+	// large is true if the turn has a place in Ledger.largeTurns.
+	large bool
 }
 
 // NewTurn returns the Turn of one of the caller's subscriptions. Without a limit, it never waits.
@@ -92,6 +98,24 @@ func (t *Turn) acquire(ctx context.Context) (acquired bool, err error) {
 	return err == nil, err
 }
 
+// AwaitRoom waits, free of charge, until the turn may decode a value of the given size. It does nothing between turns.
+func (t *Turn) AwaitRoom(ctx context.Context, size int) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if size < largeValue || t.release == nil || t.large {
+		return nil
+	}
+	began := time.Now()
+	defer func() { t.began = t.began.Add(time.Since(began)) }()
+	select {
+	case t.account.ledger.largeTurns <- struct{}{}:
+		t.large = true
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
 // Exempt calls wait, and does not charge for its time. The turn continues, because the event is in memory meanwhile.
 func (t *Turn) Exempt(wait func()) {
 	began := time.Now()
@@ -112,6 +136,10 @@ func (t *Turn) end(charged bool) {
 	}
 	if charged {
 		t.account.charge(time.Since(t.began), window/2) // so that an update cannot overdraw the budget
+	}
+	if t.large {
+		<-t.account.ledger.largeTurns
+		t.large = false
 	}
 	t.release()
 	t.release = nil

@@ -1,6 +1,8 @@
 package budget
 
 import (
+	"errors"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -73,6 +75,34 @@ func TestExemptWaitIsFree(t *testing.T) {
 		turn.End()
 		if got := ann.Used(); got != 10 {
 			t.Errorf("%d%% of the budget are used, want 200 ms of 2 s", got)
+		}
+	})
+}
+
+func TestFewCallersDecodeLargeValuesAtOnce(t *testing.T) {
+	run(t, func(t *testing.T, l *Ledger, _ Account) {
+		const cost = 100 * time.Millisecond
+		for size, want := range map[int]time.Duration{largeValue - 1: cost, largeValue: 3 * cost} {
+			var all sync.WaitGroup
+			began := time.Now()
+			for i := range 3 * maxLargeTurns {
+				all.Go(func() {
+					caller := l.Account(User, fmt.Sprint(size, "-", i), "")
+					turn := caller.NewTurn()
+					if err := errors.Join(turn.Begin(t.Context()), turn.AwaitRoom(t.Context(), size)); err != nil {
+						t.Error(err)
+					}
+					time.Sleep(cost)
+					turn.End()
+					if got := caller.Used(); got != 5 {
+						t.Errorf("%d%% of the budget are used, want only the 100 ms of work", got)
+					}
+				})
+			}
+			all.Wait()
+			if took := time.Since(began); took != want {
+				t.Errorf("values of %d bytes took %v, want %v", size, took, want)
+			}
 		}
 	})
 }

@@ -110,6 +110,9 @@ func (sub *subscriber) prepare(ctx context.Context) (*dispatch.Prepared, *livequ
 		if err != nil {
 			return dispatch.QueryOutcome{}, err
 		}
+		if err := sub.turn.AwaitRoom(ctx, len(result.Value)); err != nil {
+			return dispatch.QueryOutcome{}, err
+		}
 		latest.Store(result)
 		return dispatch.QueryOutcome{Value: result.Value, Version: result.Version, Failure: result.Failure}, nil
 	}

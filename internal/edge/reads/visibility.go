@@ -23,6 +23,9 @@ func (s *Service) visible(ctx context.Context, resolve access.Resolver, concern 
 		return nil, err
 	}
 	defer turn.End()
+	if err := turn.AwaitRoom(ctx, len(r.GetInstance().GetValue())); err != nil {
+		return nil, err
+	}
 	out := &edgev1.ReadResult{Key: r.GetKey()}
 	switch {
 	case r.GetError() != nil:
