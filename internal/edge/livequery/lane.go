@@ -24,6 +24,9 @@ const (
 	// slowRun is the time after which a rerun no longer has a place. It then waits for a failover, a lock, the database or
 	// the share of a worker, and must not hold up the queries that need none of them.
 	slowRun = time.Second
+	// minPause is the least time for which a query waits for a budget. Otherwise all of a caller's queries would wake
+	// each time that it has earned enough for one run.
+	minPause = 500 * time.Millisecond
 )
 
 // lane orders the reruns of one size. Small ones have their own, so that they never wait for large ones.
@@ -60,7 +63,7 @@ type ticket struct {
 func (q *query) rerun(ctx context.Context) error {
 	t, pause := q.lineUp()
 	if t == nil {
-		q.sleep(ctx, pause)
+		q.sleep(ctx, max(pause, minPause))
 		return nil
 	}
 	leave := sync.OnceFunc(func() { q.hub.leaveLine(t) })
