@@ -16,6 +16,8 @@ const (
 	// shortageDivisor divides the shares of end users while memory is short. The capacities together can exceed a small
 	// container, and the garbage collector would then take the CPU that is needed to reject further input.
 	shortageDivisor = 16
+	// subscriptionBytes is about the memory of a subscription, with its goroutines and its connection from a proxy.
+	subscriptionBytes = 75 << 10
 	// staffShare is the part of an edge's requests that end users leave to other callers. Every account can have one
 	// request, so shares alone would let enough accounts lock out the operators and the backends.
 	staffShare = 32
@@ -192,7 +194,6 @@ func (r *Reservation) checkCaller(e *entry, d demand, now time.Time) refusal {
 	if e.limit == nil {
 		return refusal{}
 	}
-	shortage := d.shortage && e == r.entry
 	for of := range Methods {
 		has := e.reserved[of] - r.cost[of]
 		// Only the caller's other reservations count, so that it can always get one, even if that exceeds its share. Live
@@ -208,6 +209,7 @@ func (r *Reservation) checkCaller(e *entry, d demand, now time.Time) refusal {
 			return refusal{kind: overMaximum, limit: e.limit, resource: of, has: has}
 		}
 		share := (r.free(of) + has) * e.share / 100 // of what the other callers leave free
+		shortage := e == r.entry && r.isShort(of, d)
 		if shortage {
 			share /= shortageDivisor
 		}
@@ -219,6 +221,13 @@ func (r *Reservation) checkCaller(e *entry, d demand, now time.Time) refusal {
 		return refusal{kind: overRate, limit: e.limit, wait: wait}
 	}
 	return refusal{}
+}
+
+// isShort reports whether a lack of memory reduces the caller's share of a resource. Subscriptions are also counted, because
+// a burst of them shows in the measured memory only after a garbage collection, and then stays.
+func (r *Reservation) isShort(of Resource, d demand) bool {
+	t := r.table
+	return d.shortage || of == Subscriptions && r.who.isEndUser() && t.usage.Reserved[of]*subscriptionBytes > t.shortAbove/2
 }
 
 // attach sets r.entry, and keeps it in the table until detach. table.mu must be held, as for detach and record.

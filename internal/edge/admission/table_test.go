@@ -112,6 +112,21 @@ func TestSharesOfEndUsersShrinkWhileMemoryIsShort(t *testing.T) {
 	f.want("user:ann", 100, 100, "")
 }
 
+func TestSharesOfSubscriptionsShrinkBeforeTheyFillMemory(t *testing.T) {
+	f := newFixture(t, 4096)
+	f.capacity[Subscriptions] = 10_000
+	f.shortAbove = 2 * 2000 * subscriptionBytes // far more than the test's process uses
+	f.cost = Cost{Subscriptions: 1}
+	for i := range 50 {
+		f.fill(fmt.Sprint("user:", i), 480)
+	}
+	if got := f.Usage().Reserved[Subscriptions]; got < 2000 || got > 3200 {
+		t.Errorf("50 users have %d subscriptions, want 2,000 and then at most 25 for each", got)
+	}
+	f.want("user:ann", 10, 10, "")
+	f.want("key:backend", 1000, 1000, "")
+}
+
 func TestGreedyUsersLeaveMemoryForOthers(t *testing.T) {
 	f := newFixture(t, 0)
 	f.cost = Cost{Bytes: 1 << 20}

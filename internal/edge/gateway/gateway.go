@@ -137,6 +137,10 @@ const streamWorkers = 512
 // estimate one, at nearly every request under a light load.
 const receiveWindow = 256 << 10
 
+// readBuffer is the size of each gRPC connection's buffer. nginx opens a connection for each subscription, so the default of
+// 32 KiB would be a third of a subscription's memory. Larger frames bypass the buffer.
+const readBuffer = 4 << 10
+
 func newGRPC(cfg dispatch.Config, outer grpc.StreamServerInterceptor, methods dispatch.MethodTable) *grpc.Server {
 	options := append(slices.Clone(cfg.GRPCOptions),
 		grpc.MaxConcurrentStreams(cfg.MaxStreams()),
@@ -145,6 +149,7 @@ func newGRPC(cfg dispatch.Config, outer grpc.StreamServerInterceptor, methods di
 		// starts a new goroutine.
 		grpc.NumStreamWorkers(streamWorkers),
 		grpc.StaticStreamWindowSize(receiveWindow), grpc.StaticConnWindowSize(16*receiveWindow),
+		grpc.ReadBufferSize(readBuffer),
 		grpc.MaxRecvMsgSize(cfg.MaxRequestBytes),
 		grpc.MaxSendMsgSize(math.MaxInt32),
 		// Time limit for a new connection's handshake. A graceful shutdown waits for handshakes, so a client that
