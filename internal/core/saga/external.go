@@ -142,7 +142,9 @@ func (d Driver) Returned(p driver.Partition, r *driver.CallResult) driver.Next {
 		// It speaks only for this key, so it must not reach a handler that has called this saga.
 		refusal.Details = maps.Clone(refusal.Details)
 		delete(refusal.Details, errdetail.StoredResponse)
-		delete(refusal.Details, errdetail.Outcome) // a client would take the service's commit for that of the saga
+		if refusal.Details[errdetail.Outcome] == errdetail.OutcomeKept { // a client would think that the saga has committed
+			delete(refusal.Details, errdetail.Outcome)
+		}
 		err := CallOf(r.Call).call.Conceal(v, &refusal)
 		return refuseCall(p, t, txnstate.StepError(err, txnstate.Unit(v)), mayHaveCalled(t) && !stored)
 	// The call may have taken effect despite the error. Passing a result makes the saga undo it.
