@@ -31,7 +31,8 @@ type Turn struct {
 	// began is the start of the turn, plus the time that is not charged.
 	began time.Time
 	// large is true if the turn has a place in Ledger.largeTurns.
-	large bool
+	large  bool
+	closed bool
 }
 
 // NewTurn returns the Turn of one of the caller's subscriptions. Without a limit, it never waits.
@@ -93,6 +94,9 @@ func (t *Turn) acquire(ctx context.Context) (acquired bool, err error) {
 	if ctx.Err() != nil { // the subscription may have called End for the last time
 		return false, context.Cause(ctx)
 	}
+	if t.closed { // an interceptor's goroutine can outlive the subscription, with a context of its own
+		return false, context.Canceled
+	}
 	t.release, err = l.turns.Acquire(ctx, t.account.key)
 	t.began = time.Now()
 	return err == nil, err
@@ -119,10 +123,35 @@ func (t *Turn) AwaitRoom(ctx context.Context, size int) error {
 // Exempt calls wait, and does not charge for its time. The turn continues, because the event is in memory meanwhile.
 func (t *Turn) Exempt(wait func()) {
 	began := time.Now()
+	t.mu.Lock()
+	wasLarge := t.leaveRoom() // otherwise a few callers could block all large values, by waiting for free
+	t.mu.Unlock()
 	wait()
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if wasLarge && t.release != nil && !t.large {
+		t.account.ledger.largeTurns <- struct{}{} // those who have the places are working, so this is brief
+		t.large = true
+	}
 	t.began = t.began.Add(time.Since(began))
+}
+
+// leaveRoom gives up the turn's place among the large ones, and reports whether it had one. t.mu must be held.
+func (t *Turn) leaveRoom() bool {
+	if !t.large {
+		return false
+	}
+	<-t.account.ledger.largeTurns
+	t.large = false
+	return true
+}
+
+// Close ends the turn, and prevents any further one.
+func (t *Turn) Close() {
+	t.mu.Lock()
+	t.closed = true
+	t.mu.Unlock()
+	t.End()
 }
 
 // End charges for the turn, and passes it on. It does nothing between turns.
@@ -137,10 +166,7 @@ func (t *Turn) end(charged bool) {
 	if charged {
 		t.account.charge(time.Since(t.began), window/2) // so that an update cannot overdraw the budget
 	}
-	if t.large {
-		<-t.account.ledger.largeTurns
-		t.large = false
-	}
+	t.leaveRoom()
 	t.release()
 	t.release = nil
 }

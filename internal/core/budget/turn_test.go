@@ -106,3 +106,27 @@ func TestFewCallersDecodeLargeValuesAtOnce(t *testing.T) {
 		}
 	})
 }
+
+func TestWaitingTurnsLeaveRoomForLargeValues(t *testing.T) {
+	run(t, func(t *testing.T, l *Ledger, _ Account) {
+		var all sync.WaitGroup
+		began := time.Now()
+		for i := range 3 * maxLargeTurns {
+			all.Go(func() {
+				turn := l.Account(User, fmt.Sprint(i), "").NewTurn()
+				if err := errors.Join(turn.Begin(t.Context()), turn.AwaitRoom(t.Context(), largeValue)); err != nil {
+					t.Error(err)
+				}
+				turn.Exempt(func() { time.Sleep(time.Second) })
+				turn.Close()
+				if turn.Begin(t.Context()) == nil {
+					t.Error("a closed turn has begun")
+				}
+			})
+		}
+		all.Wait()
+		if took := time.Since(began); took != time.Second || len(l.largeTurns) > 0 {
+			t.Errorf("the waits took %v, and %d places are taken; want 1s and none", took, len(l.largeTurns))
+		}
+	})
+}

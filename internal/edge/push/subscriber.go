@@ -50,6 +50,7 @@ func (s *Service) follow(out grpc.ServerStream, h *hubs, beat livelist.Heartbeat
 			view: v, watcher: h.queries.NewWatcher(ctx), turn: budget.From(ctx).NewTurn(), stream: stream, logger: s.cfg.Logger,
 		}
 		defer sub.watcher.Close()
+		defer sub.turn.Close()
 		for {
 			if err := sub.update(ctx); err != nil {
 				return err
