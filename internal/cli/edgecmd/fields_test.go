@@ -13,7 +13,8 @@ import (
 
 func TestRefusalNamesTheFlagThatWouldAllowIt(t *testing.T) {
 	service := (&adminv1.UpdateInstanceRequest{}).ProtoReflect().Descriptor().ParentFile().Services().ByName("PlatformService")
-	fields := edgecmd.NewFields(&cobra.Command{Use: "update CONCERN KEY"}, service.Methods().ByName("UpdateInstance"), edgecmd.ReadComments())
+	fields := edgecmd.NewFields(&cobra.Command{Use: "update CONCERN KEY"}, service.Methods().ByName("UpdateInstance"),
+		edgecmd.ReadComments())
 	for message, want := range map[string]string{
 		"overwrite_sensitive: set this option": "--overwrite-sensitive: set this option",
 		"reason: a refund needs one":           "INVALID_ARGUMENT: reason: a refund needs one",
