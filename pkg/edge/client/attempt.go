@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"time"
 
@@ -137,9 +138,19 @@ func (c *Client) attemptPlain(ctx context.Context, conn *grpc.ClientConn, r *req
 	if r.key != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, idempotencyKey, r.key)
 	}
+	if r.maxSilence > 0 {
+		var unwatch func()
+		ctx, unwatch = watchPlain(ctx, conn, r.maxSilence)
+		defer unwatch()
+	}
 	var to peer.Peer
 	var header metadata.MD
 	err = conn.Invoke(ctx, r.method, r.in, r.out, grpc.Header(&header), grpc.Peer(&to))
+	if err != nil && errors.Is(context.Cause(ctx), errNoPong) {
+		// On a slow link, the ping may have waited behind this very call, which must get through eventually.
+		r.maxSilence *= 2
+		err = errNoPong
+	}
 	r.header = header
 	if r.writes {
 		c.session.addHeader(header.Get(txnIDKey)...)

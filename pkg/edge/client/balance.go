@@ -52,6 +52,7 @@ func (c *Client) runShared(usable context.Context, conn *grpc.ClientConn, s *sha
 	accepted := opened() && s.start(header, end)
 	if accepted {
 		work.Go(func() { s.write(ctx, stream) })
+		work.Go(func() { s.watch(ctx, c.cfg.MaxSilence) })
 		work.Go(func() {
 			defer s.retire()
 			defer end()

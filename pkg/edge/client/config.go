@@ -40,10 +40,10 @@ type Config struct {
 	// AskOwners makes Read contact the nodes that own the instances directly, which saves a hop. If
 	// an owner is unreachable or runs no edge, Read falls back to the current edge.
 	AskOwners bool
-	// KeepAlive is the time after which the client pings a silent connection that has pending
-	// requests. If there is no reply within half that time, its calls move to the next edge. gRPC
-	// enforces a minimum of 10 s, which is the default: a frozen edge is left after 15 s.
-	KeepAlive time.Duration
+	// MaxSilence is how long calls wait for an edge that does not even answer pings, before they move to the next
+	// edge with the same idempotency keys. A call that is not safe to repeat fails after three times as long, and
+	// at least 10 s. Default 5 s.
+	MaxSilence time.Duration
 	// Rebalance is the age at which the client replaces the stream that its calls share, so that a load balancer can
 	// choose another edge. A client that has failed over then also returns to its first edge, if that is ready.
 	// Default 1 min.
@@ -67,8 +67,8 @@ func (c Config) WithDefaults() Config {
 	if c.MaxBackoff == 0 {
 		c.MaxBackoff = 5 * time.Second
 	}
-	if c.KeepAlive == 0 {
-		c.KeepAlive = 10 * time.Second
+	if c.MaxSilence == 0 {
+		c.MaxSilence = 5 * time.Second
 	}
 	if c.Rebalance == 0 {
 		c.Rebalance = time.Minute
@@ -87,8 +87,8 @@ func (c Config) Validate() error {
 			errs = append(errs, fmt.Errorf("the address %q is not host:port", a))
 		}
 	}
-	if c.Timeout < 0 || c.Attempts < 0 || c.Backoff < 0 || c.MaxBackoff < 0 || c.KeepAlive < 0 || c.Rebalance < 0 {
-		errs = append(errs, errors.New("none of Timeout, Attempts, Backoff, MaxBackoff, KeepAlive and Rebalance may be negative"))
+	if c.Timeout < 0 || c.Attempts < 0 || c.Backoff < 0 || c.MaxBackoff < 0 || c.MaxSilence < 0 || c.Rebalance < 0 {
+		errs = append(errs, errors.New("none of Timeout, Attempts, Backoff, MaxBackoff, MaxSilence and Rebalance may be negative"))
 	}
 	return errors.Join(errs...)
 }

@@ -26,9 +26,9 @@ const scheme = "dns:///"
 // window is the flow control window of each stream, in bytes.
 const window = 1 << 20
 
-// connectTimeout limits a handshake. The kernel of a frozen edge still accepts connections, so the limit is that of a
-// ping.
-func (c Config) connectTimeout() time.Duration { return max(c.KeepAlive/2, time.Second) }
+// connectTimeout limits a handshake. The kernel of a frozen edge still accepts connections, so the limit is that of
+// any silence.
+func (c Config) connectTimeout() time.Duration { return max(c.MaxSilence, time.Second) }
 
 // dial returns a connection to one edge, which connects on first use.
 func (c *Client) dial(addr string) (*grpc.ClientConn, error) {
@@ -44,7 +44,7 @@ func (c *Client) dial(addr string) (*grpc.ClientConn, error) {
 	return grpc.NewClient(scheme+addr,
 		grpc.WithTransportCredentials(security),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: c.cfg.connectTimeout()}),
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: c.cfg.KeepAlive, Timeout: c.cfg.KeepAlive / 2}),
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 2 * c.cfg.MaxSilence, Timeout: c.cfg.MaxSilence}),
 		// With a dynamic window, gRPC would measure the connection with a ping for nearly every frame.
 		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(4*window),
 		grpc.WithDisableServiceConfig(),

@@ -110,9 +110,10 @@ type request struct {
 	metadata    metadata.MD // without that key
 
 	credentials credentials
-	plain       bool        // it must not use the shared stream
-	inDoubt     bool        // a failed attempt may have taken effect
-	header      metadata.MD // of the last response
+	maxSilence  time.Duration // of its next plain call; 0 if it cannot be repeated, and so has nothing to gain by leaving
+	plain       bool          // it must not use the shared stream
+	inDoubt     bool          // a failed attempt may have taken effect
+	header      metadata.MD   // of the last response
 }
 
 // send makes attempts until one succeeds, or until another would be unsafe or useless.
@@ -130,6 +131,9 @@ func (c *Client) send(ctx context.Context, r *request) error {
 		return err
 	}
 	repeatable := !r.writes || r.key != ""
+	if repeatable {
+		r.maxSilence = c.cfg.MaxSilence
+	}
 	// A request that is not repeatable would fail for good if another call broke the stream. The edge serves its clock
 	// and its health only as plain calls.
 	r.plain = r.plain || c.cfg.DisableStream || !repeatable ||

@@ -54,6 +54,8 @@ type shared struct {
 	frames   [][]byte        // the unsent frames
 	items    int             // number of requests and cancellations in the last frame
 	spare    []byte          // the buffer of a frame that has been sent
+
+	silentTicks int // see tick
 }
 
 // waiter is what a call needs to wait on a stream. Calls reuse waiters.
@@ -265,6 +267,7 @@ func (s *shared) read(stream grpc.ClientStream) {
 			break
 		}
 		s.mu.Lock()
+		s.silentTicks = 0
 		err = frame.Responses(raw, func(text []byte, r frame.Encoded) {
 			id, _ := strconv.ParseUint(string(text), idBase, 64) // no call has the number 0
 			if w := s.waiting[id]; w != nil {

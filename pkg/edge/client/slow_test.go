@@ -193,7 +193,7 @@ func TestSilentEdge(t *testing.T) {
 	addr := serve(t, g).GRPCAddr()
 	one, two := newMute(t, addr), newMute(t, addr)
 	c, err := client.New(client.Config{
-		Addrs: []string{one.addr, two.addr}, KeepAlive: 50 * time.Millisecond, Backoff: time.Millisecond,
+		Addrs: []string{one.addr, two.addr}, MaxSilence: 25 * time.Millisecond, Backoff: time.Millisecond,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -217,30 +217,5 @@ func TestSilentEdge(t *testing.T) {
 	})
 	if err != nil || !slices.Equal(got, []uint64{1, 2}) || one.used.Load() == 0 || two.used.Load() == 0 {
 		t.Errorf("%v, told %v", err, got)
-	}
-}
-
-// With the default settings, a request outlasts an edge that freezes.
-func TestRequestLeavesFrozenEdge(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for gRPC's keepalive")
-	}
-	addr := serve(t, &game{}).GRPCAddr()
-	one, two := newMute(t, addr), newMute(t, addr)
-	c, err := client.New(client.Config{Addrs: []string{one.addr, two.addr}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
-	if _, err := create(t.Context(), c, "p"); err != nil {
-		t.Fatal(err)
-	}
-	if one.used.Load() > two.used.Load() {
-		close(one.silent)
-	} else {
-		close(two.silent)
-	}
-	if _, err := create(t.Context(), c, "q"); err != nil {
-		t.Error(err)
 	}
 }
