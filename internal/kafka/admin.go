@@ -116,9 +116,18 @@ type TopicSpec struct {
 	Config      map[string]string
 }
 
-// timeout returns the time remaining in ctx, capped at 30 s.
+// requestTimeout outlasts the replacement of a lost broker, which takes up to 15 s if it was the active controller.
+const requestTimeout = 30 * time.Second
+
+// Detach returns a context for the requests that finish an operation, or find out its result, even if the caller has stopped
+// waiting. It ignores the end of ctx, and lasts long enough for a lost broker to be replaced.
+func Detach(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
+}
+
+// timeout returns the time remaining in ctx, capped at requestTimeout.
 func timeout(ctx context.Context) time.Duration {
-	d := 30 * time.Second
+	d := requestTimeout
 	if at, ok := ctx.Deadline(); ok {
 		d = max(min(d, time.Until(at)), time.Millisecond)
 	}

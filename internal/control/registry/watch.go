@@ -3,7 +3,6 @@ package registry
 import (
 	"context"
 	"fmt"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -136,9 +135,6 @@ func Watch(ctx context.Context, log kafka.Config, names topology.Names, fn func(
 // platformKey is the key of version records.
 const platformKey = "config"
 
-// readBackTimeout is the timeout for finding out whether a version was published.
-const readBackTimeout = 10 * time.Second
-
 // Publish appends a platform version to the platform topic. Its version number must be the next one
 // after the latest published version. If several callers publish the same number, the first record
 // in the log wins, and the other calls fail with code Aborted. Publish sets version.TopicIds, so the
@@ -156,7 +152,7 @@ func Publish(ctx context.Context, log kafka.Config, version *rkcyv1.PlatformVers
 	next, sendErr := appendValue(ctx, log, names, platformKey, value)
 	// Read the topic to see which version won. The caller needs the result even if ctx has been
 	// cancelled since the write.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), readBackTimeout)
+	ctx, cancel := kafka.Detach(ctx)
 	defer cancel()
 	s, err := readState(ctx, log, names, next)
 	if err != nil {

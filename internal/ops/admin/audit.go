@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -33,12 +34,9 @@ func (a *AuditLog) Begin(ctx context.Context, reason, action, subject string, sc
 	return op, a.append(ctx, op)
 }
 
-// auditTimeout bounds End, which must work even after the operation's context is done.
-const auditTimeout = 10 * time.Second
-
 // End records the outcome of an operation in the audit log. It ignores the cancellation of ctx.
 func (a *AuditLog) End(ctx context.Context, op *rkcyv1.Operation, outcome string) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditTimeout)
+	ctx, cancel := kafka.Detach(ctx)
 	defer cancel()
 	return a.append(ctx, &rkcyv1.Operation{Id: op.GetId(), Outcome: outcome})
 }

@@ -73,9 +73,6 @@ func (s *deadLetterAPI) Discard(ctx context.Context, in *adminv1.RedriveRequest)
 // responseReserve is the part of a caller's timeout that is reserved for sending the response.
 const responseReserve = time.Second
 
-// sendTimeout bounds the writes for one dead letter.
-const sendTimeout = 10 * time.Second
-
 func (s *deadLetterAPI) redrive(ctx context.Context, in *adminv1.RedriveRequest, discard bool) (*adminv1.RedriveResponse, error) {
 	if err := firstError(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return nil, err
@@ -227,7 +224,7 @@ func (d *redriver) handle(ctx context.Context, r *deadLetter) (id txn.ID, reject
 		return send.id, nil, nil
 	}
 	// Once the redrive has started, finish it even if the caller has stopped waiting.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), sendTimeout)
+	ctx, cancel := kafka.Detach(ctx)
 	defer cancel()
 	failpoint.Hit(failpoint.RedriveBefore)
 	if r.decision == nil {

@@ -142,7 +142,7 @@ func (r *Change) Apply(ctx context.Context) (*Result, error) {
 	// Always record an outcome, so that the processors resume promptly.
 	outcome := "nothing was changed"
 	defer func() {
-		outcomeCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
+		outcomeCtx, cancel := kafka.Detach(ctx)
 		defer cancel()
 		op = proto.CloneOf(op)
 		op.Outcome = outcome
@@ -458,9 +458,6 @@ func belongsToTransaction(r logrecord.Record) bool {
 	return false
 }
 
-// abortTimeout bounds the attempt to find out whether an unacknowledged version was published.
-const abortTimeout = 10 * time.Second
-
 var errOutcomeUnknown = errors.New(`the new version may or may not be published; processors use whichever version is in effect, ` +
 	`so run "status" to see which one that is`)
 
@@ -473,7 +470,7 @@ func (r *Change) publish(ctx context.Context, version *rkcyv1.PlatformVersion) e
 	}
 	// The version record may still be in flight. Append an abort record: whichever of the two comes
 	// first in the log wins.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
+	ctx, cancel := kafka.Detach(ctx)
 	defer cancel()
 	state, err := registry.AbortRepartition(ctx, r.log, r.old, r.announcement)
 	switch {
