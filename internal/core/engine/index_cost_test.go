@@ -73,20 +73,22 @@ func queueOf(n int) map[string]*benchApp {
 // cache has their pages.
 const costWarmup = 10_000
 
+// usedCPU returns the CPU time of the process so far.
+func usedCPU(b testing.TB) time.Duration {
+	var usage syscall.Rusage
+	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &usage); err != nil {
+		b.Fatal(err)
+	}
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
+}
+
 // cost returns the bytes of the journal, the visited instances and the CPU time per transaction.
 func (a *benchApp) cost(b testing.TB, n int) (bytes, instances float64, cpu time.Duration) {
-	used := func() time.Duration {
-		var usage syscall.Rusage
-		if err := syscall.Getrusage(syscall.RUSAGE_SELF, &usage); err != nil {
-			b.Fatal(err)
-		}
-		return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
-	}
 	stats, _ := a.run(b, costWarmup, n, 1, func() {
 		runtime.GC()
-		a.journalBytes, cpu = 0, used()
+		a.journalBytes, cpu = 0, usedCPU(b)
 	})
-	return float64(a.journalBytes) / float64(n), float64(stats.Visits) / float64(costWarmup+n), (used() - cpu) / time.Duration(n)
+	return float64(a.journalBytes) / float64(n), float64(stats.Visits) / float64(costWarmup+n), (usedCPU(b) - cpu) / time.Duration(n)
 }
 
 // BenchmarkIndex measures the work of one engine for an operation on a list. Run it with a fixed count, such as

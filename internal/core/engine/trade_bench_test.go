@@ -1,6 +1,7 @@
 package engine_test
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"math"
@@ -43,6 +44,12 @@ type benchApp struct {
 	created []string
 	// request returns the next transaction.
 	request func() txn.Step
+	// unrecorded submits the requests as an edge submits reads: without an idempotency key.
+	unrecorded bool
+	// watchdog may be nil.
+	watchdog engine.Watchdog
+	// callers is the number of transactions in flight; 0 means benchCallers.
+	callers int
 	// journalBytes counts the bytes that run has encoded.
 	journalBytes int
 }
@@ -98,7 +105,7 @@ func (a *benchApp) scanKeys(e *engine.Engine) {
 	}
 }
 
-// firstVisits returns the first visits of n transactions with idempotency keys.
+// firstVisits returns the first visits of n transactions.
 func (a *benchApp) firstVisits(b testing.TB, n int, now time.Time) (visits []logrecord.Record) {
 	sequences := map[int32]uint64{}
 	for i := range n {
@@ -111,11 +118,19 @@ func (a *benchApp) firstVisits(b testing.TB, n int, now time.Time) (visits []log
 		}
 		key := txnstate.CoordinatorKey(id.String())
 		topic, partition, _ := a.Route(a.IdempotencyCoordinator(), key)
-		t.ReplyTo = &rkcyv1.ReplyTo{}
-		t.Idempotency = &rkcyv1.Idempotency{
-			Key: id.String(), Fingerprint: make([]byte, 32), Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition},
+		t.ReplyTo = &rkcyv1.ReplyTo{AsksAgain: a.unrecorded}
+		if !a.unrecorded {
+			t.Idempotency = &rkcyv1.Idempotency{
+				Key: id.String(), Fingerprint: make([]byte, 32), Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition},
+			}
 		}
-		value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: txnstate.FirstVisit(t, "", a)}})
+		visit := txnstate.FirstVisit(t, "", a)
+		if a.unrecorded {
+			var concern string
+			concern, key = txnstate.Instance(visit)
+			topic, partition, _ = a.Route(concern, key)
+		}
+		value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: visit}})
 		if err != nil {
 			b.Fatal(err)
 		}
@@ -229,6 +244,7 @@ func (a *benchApp) run(b testing.TB, warmup, n int, workers int32, ready func())
 		engines[i] = engine.New(engine.Config{
 			Sequencer: saga.Driver{}, Concerns: served, Functions: functions, ResponseTopic: traceResponse, Router: a, History: true,
 			CacheBytes: math.MaxInt64, UnflushedBytes: math.MaxInt64, IdempotencyBytes: math.MaxInt64, BatchRecords: math.MaxInt,
+			Watchdog: a.watchdog,
 		})
 	}
 	ends := map[string]*[benchPartitions]int64{}
@@ -257,7 +273,7 @@ func (a *benchApp) run(b testing.TB, warmup, n int, workers int32, ready func())
 			limit, batches = warmup+n, 0
 			ready()
 		}
-		next := min(ended+benchCallers, limit)
+		next := min(ended+cmp.Or(a.callers, benchCallers), limit)
 		send(visits[sent:next])
 		sent = next
 		i := batches % uint64(len(engines))

@@ -44,6 +44,7 @@ func targets() []target {
 		{"examples/shop/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"examples/tickets/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"examples/tpcc/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
+		{"internal/testkit/theater/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"test/cmd/bench/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"test/access/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"test/openapiclient/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},

@@ -35,6 +35,8 @@ const (
 	appBank = "bank"
 	appTPCC = "tpcc"
 	appSale = "sale"
+	// appTheater is the application of the "reads" workload.
+	appTheater = "theater"
 	// appSaleByEvent is appSale with the event as its partition key.
 	appSaleByEvent = "sale by event"
 	// appRelease is the release of the rpg that the game day rolls out.
@@ -90,6 +92,8 @@ func (c nodeConfig) application() node.Application {
 		return node.Application(sale.Application(partner.Client{}))
 	case appSaleByEvent:
 		return node.Application(sale.PartitionByEvent(sale.Application(partner.Client{})))
+	case appTheater:
+		return theaterApplication()
 	case appRelease:
 		return withBank(application())
 	default:

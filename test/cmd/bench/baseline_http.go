@@ -45,17 +45,22 @@ func (s *pgxService) routes() http.Handler {
 	handle := func(pattern string, f func(*http.Request) (any, error)) {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			out, err := f(r)
-			if err != nil {
-				http.Error(w, err.Error(), http.StatusInternalServerError)
-				return
-			}
-			w.Header().Set("Content-Type", "application/json")
-			_ = json.NewEncoder(w).Encode(out) // the caller notices a broken response
+			writeJSON(w, out, err)
 		})
 	}
 	handle("POST "+tradePath, s.postTrade)
 	handle("GET "+readPath+"{id}", s.getCharacter)
 	return mux
+}
+
+// writeJSON responds with out, unless err is set.
+func writeJSON(w http.ResponseWriter, out any, err error) {
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+		return
+	}
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(out) // the caller notices a broken response
 }
 
 func (s *pgxService) postTrade(r *http.Request) (any, error) {

@@ -38,6 +38,9 @@ import (
 const requestTable = `CREATE TABLE request (
 	key uuid PRIMARY KEY, fingerprint bytea NOT NULL, response text NOT NULL, at timestamptz NOT NULL DEFAULT now());`
 
+// uniqueViolation is the SQLSTATE of a repeated idempotency key.
+const uniqueViolation = "23505"
+
 // fieldSeparator is chr(31).
 const fieldSeparator = "\x1f"
 
@@ -165,7 +168,11 @@ func runService(ctx context.Context, cfg nodeConfig) (err error) {
 	}
 	rpgv1.RegisterRpgServiceServer(streamed, trades)
 	stadiumv1.RegisterStadiumServiceServer(streamed, &pgxStadium{pool: pool, tokens: tokens, method: cfg.Hold})
-	web := httptest.NewServer(plain.routes())
+	routes := plain.routes()
+	if cfg.App == appTheater {
+		routes = (&pgxTheater{pool: pool, tokens: tokens}).routes()
+	}
+	web := httptest.NewServer(routes)
 	defer web.Close()
 	done := make(chan error, 1)
 	go func() { done <- server.Serve(l) }()
@@ -228,7 +235,6 @@ func (s *pgxService) tradeOnce(ctx context.Context, t keyedTrade) (*rpgv1.TradeR
 	key := [16]byte(t.key) // pgx would send a uuid.UUID as text
 	err := s.pool.QueryRow(ctx, "SELECT trade($1, $2, $3, $4, $5, $6)", key, t.fingerprint[:], t.lhs, t.rhs, t.gold, t.faction).
 		Scan(&response)
-	const uniqueViolation = "23505"
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == uniqueViolation {
 		var stored []byte
 		err = s.pool.QueryRow(ctx, "SELECT fingerprint, response FROM request WHERE key = $1", key).Scan(&stored, &response)

@@ -22,7 +22,7 @@ func (d *deployment) closedLoop(ctx context.Context, workload string, inFlight i
 // measure runs a load, audits the database, and adds the cell to the result. The database must have caught up before.
 // The time and the CPU time count until it has caught up again, so that work that the platform defers is not free.
 func (d *deployment) measure(ctx context.Context, workload string, run func() (measured, error)) (cell, error) {
-	name := strings.NewReplacer(" ", "-", ",", "").Replace(d.system + " " + workload)
+	name := strings.NewReplacer(" ", "-", ",", "", "%", "").Replace(d.system + " " + workload)
 	stop, err := d.profileLoad(name)
 	if err != nil {
 		return cell{}, err

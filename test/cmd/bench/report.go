@@ -42,6 +42,7 @@ func (r *result) tables() string {
 	return conditions +
 		table(r.rateRows(), "per second", sysPlatform, sysPlain, "ratio", sysBatched, "ratio") +
 		table(r.costRows(), "workload", "system", "median, ms", "99th percentile, ms", "CPU µs: server", "broker", "PostgreSQL", "all") +
+		table(r.readRows(), "reads", sysPlatform, sysPlain, "ratio") +
 		table(r.saleRows(), "sale", "seconds until answered", "unanswered, worst round") +
 		table(figures, "measurement", "median (range)")
 }
@@ -93,20 +94,49 @@ func (r *result) rateRows() (rows [][]string) {
 				row = append(row, "", "")
 				continue
 			}
-			var ratios []float64
-			for i := range ours {
-				ratios = append(ratios, ours[i]/theirs[i])
-			}
-			row = append(row, number(median(theirs)), spread(ratios))
+			row = append(row, number(median(theirs)), spread(ratios(ours, theirs)))
 		}
 		rows = append(rows, row)
 	}
 	return rows
 }
 
+// ratios divides two values round by round. It omits a round that lacks one of them.
+func ratios(dividends, divisors []float64) (out []float64) {
+	for i := range min(len(dividends), len(divisors)) {
+		out = append(out, dividends[i]/divisors[i])
+	}
+	return out
+}
+
+// readRows compares the systems in the "reads" workload.
+func (r *result) readRows() (rows [][]string) {
+	of := func(workload string, value func(cell) float64) func(string) []float64 {
+		return func(system string) []float64 { return r.rounds(system, workload, value) }
+	}
+	rate := func(c cell) float64 { return c.Rate }
+	for _, row := range []struct {
+		label  string
+		rounds func(system string) []float64
+	}{
+		{"median response time for one seat, ms", of(singleReads, func(c cell) float64 { return ms(c.P50) })},
+		{"CPU µs per seat map, with 200 readers", of(crowdedSeatMaps, func(c cell) float64 { return c.CPU.servers() })},
+		{"requests per second of the mixed load", of(mixedReads, rate)},
+		{"reservations per second beside 200 readers of the seat map", of(besideSeatMaps, rate)},
+		{"the same, divided by the rate beside readers of a static file", func(system string) []float64 {
+			return ratios(of(besideSeatMaps, rate)(system), of(besideFiles, rate)(system))
+		}},
+	} {
+		if ours, theirs := row.rounds(sysPlatform), row.rounds(sysPlain); len(ours) > 0 && len(theirs) > 0 {
+			rows = append(rows, []string{row.label, spread(ours), spread(theirs), spread(ratios(ours, theirs))})
+		}
+	}
+	return rows
+}
+
 // costRows shows the response times, and the CPU time per request.
 func (r *result) costRows() (rows [][]string) {
-	for _, w := range []string{ordinaryLoad, uniformTrades} {
+	for _, w := range []string{ordinaryLoad, uniformTrades, singleReads, loneSeatMaps, crowdedSeatMaps, mixedReads} {
 		label := w
 		for _, system := range systems() {
 			if len(r.rates(system, w)) == 0 {

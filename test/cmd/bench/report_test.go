@@ -19,6 +19,14 @@ func TestReportComparesStoredRatesWithinRounds(t *testing.T) {
 	for _, succeeded := range []int{100, 5, 100} {
 		r.Bursts = append(r.Bursts, burstCell{Burst: "restart", Requests: 100, Tally: sale.Tally{Succeeded: succeeded}, Seconds: 1.5})
 	}
+	for _, c := range []struct {
+		system, workload string
+		rate             float64
+	}{
+		{sysPlatform, besideSeatMaps, 600}, {sysPlatform, besideFiles, 800}, {sysPlain, besideSeatMaps, 100}, {sysPlain, besideFiles, 400},
+	} {
+		r.Cells = append(r.Cells, cell{System: c.system, Workload: c.workload, measured: measured{Rate: c.rate}})
+	}
 	file, err := r.write(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
@@ -31,6 +39,7 @@ func TestReportComparesStoredRatesWithinRounds(t *testing.T) {
 		"| Trades, hot keys | 9,000 | 3,000 | 2.0 (1.0 to 3.0) | 12,000 | 0.50 (0.25 to 1.0) |",
 		"| TPC-C new orders | 413 |  |  |  |  |",
 		"| just restarted | 1.5 (1.5 to 1.5) | 95 |", // one round that collapses must not hide behind the others
+		"| the same, divided by the rate beside readers of a static file | 0.75 | 0.25 | 3.0 |",
 		"| wait | 3.0 (1.0 to 9.0) |",
 	} {
 		if !strings.Contains(out.String(), want) {

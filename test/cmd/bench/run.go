@@ -143,7 +143,7 @@ func (r *runner) database(ctx context.Context, name string) (string, error) {
 // runWorkloads runs the selected workloads. One that fails does not stop the others.
 func (r *runner) runWorkloads(ctx context.Context) (failed error) {
 	workloads := map[string]func(context.Context) error{
-		wlTrades: r.trades, wlHTTP: r.ordinary, wlTPCC: r.tpcc, wlSale: r.sale, wlOverload: r.overload,
+		wlTrades: r.trades, wlHTTP: r.ordinary, wlReads: r.reads, wlTPCC: r.tpcc, wlSale: r.sale, wlOverload: r.overload,
 		wlColocation: r.colocation, wlBytes: r.bytes, wlFailover: r.failover,
 	}
 	if err := r.warmBrokerWithTrades(ctx); err != nil {
