@@ -54,7 +54,7 @@ types() {
 	shift
 	rm -rf "$dir"
 	mkdir -p "$dir"
-	"$out/protogen" -I proto -plugin "node_modules/.bin/protoc-gen-es:$dir:target=ts,import_extension=js" "$@"
+	"$out/protogen" -I proto -plugin "node_modules/.bin/protoc-gen-es:$dir:target=ts,import_extension=js,erasable_syntax=true" "$@"
 }
 
 # bundle EXAMPLE SCRIPT builds the script of a page if it is wanted and stale, and moves it into place when it is complete.

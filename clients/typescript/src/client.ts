@@ -4,6 +4,7 @@ import { type CallOptions, type Client, Code, type ContextValues, createClient, 
 import { Clock } from "./clock.js";
 import { concernName, type Row, toRow } from "./concern.js";
 import type { Config } from "./config.js";
+import type { Connection } from "./connection.js";
 import { authorized, Edges } from "./edges.js";
 import { attemptError, EdgeError, fromTxnError, isTemporary } from "./errors.js";
 import { TransactionService, type TransactionStatus, TransactionStatus_State as State } from "./gen/rkcy/admin/v1/admin_pb.js";
@@ -13,10 +14,12 @@ import { Consistency, ReadService } from "./gen/rkcy/edge/v1/read_pb.js";
 import { newIdempotencyKey } from "./idempotency.js";
 import { LiveList, type LiveListQuery } from "./live-list.js";
 import { LiveQuery } from "./live-query.js";
+import { Network } from "./network.js";
 import { type Query, queryText } from "./query.js";
-import { send } from "./request.js";
+import { type Parts, send } from "./request.js";
 import { Session } from "./session.js";
 import { type FollowOptions, Streams } from "./streams.js";
+import { Writes } from "./writes.js";
 
 /** ListQuery selects a page of instances. The fields are those of rkcy.edge.v1.ListRequest. */
 export interface ListQuery<Desc extends DescMessage> extends Query<Desc> {
@@ -30,7 +33,10 @@ export interface ListQuery<Desc extends DescMessage> extends Query<Desc> {
 export class EdgeClient implements Transport {
   /** The transactions that `read` and `list` reflect. */
   readonly session = new Session();
+  /** Whether the client is offline, and how many writes are waiting. */
+  readonly connection: Connection;
   readonly #edges: Edges;
+  readonly #parts: Parts;
   readonly #streams: Streams;
   readonly #reads = createClient(ReadService, this);
   readonly #transactions = createClient(TransactionService, this);
@@ -39,7 +45,11 @@ export class EdgeClient implements Transport {
   /** Creates a client, which connects on first use. Throws a RangeError if the configuration is invalid. */
   constructor(config: Config) {
     this.#edges = new Edges(config);
-    this.#streams = new Streams(this.#edges);
+    const network = new Network(this.#edges);
+    const writes = new Writes(config.ordered ?? true, network.connection);
+    this.connection = network.connection;
+    this.#parts = { edges: this.#edges, network, writes, session: this.session, clock: this.#clock };
+    this.#streams = new Streams(this.#edges, network);
   }
 
   /** The URL of the edge that the next attempt will use. */
@@ -49,10 +59,28 @@ export class EdgeClient implements Transport {
 
   /**
    * Returns the methods of a service. A request with side effects gets an idempotency key, unless it has the header
-   * Idempotency-Key, and takes effect at most once however often the client retries it.
+   * Idempotency-Key, and takes effect at most once however often the client retries it. It is sent when the client's
+   * earlier writes have ended.
    */
   service<S extends DescService>(service: S): Client<S> {
     return createClient(service, this);
+  }
+
+  /**
+   * Returns the Unix time in milliseconds by the edge's clock, to within about half a second. Call it for each tick of a
+   * countdown: it asks an edge only once an hour, and after the device's clock has jumped.
+   */
+  now(options?: CallOptions): Promise<number> {
+    return this.#clock.now(options);
+  }
+
+  /**
+   * Makes the client call its token function again. Call it when the user has signed in or out, or has a new token.
+   * After a sign-in, subscriptions are reopened as that user; after a sign-out, they fail. Otherwise they continue.
+   */
+  tokenChanged(): void {
+    this.#edges.tokens.forget();
+    this.#edges.tokens.get().catch(() => {}); // the calls and subscriptions report any failure
   }
 
   /**
@@ -131,11 +159,14 @@ export class EdgeClient implements Transport {
    */
   async outcome(txnId: string, options: { signal?: AbortSignal } = {}): Promise<TransactionStatus> {
     const scope = this.#edges.enter(options.signal);
+    // The edge responds just before the timeout, which must come before its silence is taken for a dead connection.
+    const timeoutMs = Math.min(this.#edges.limits.timeoutMs, Math.ceil(this.#edges.limits.idleMs * 0.9));
     try {
       for (let round = 1; ; round++) {
         let status: TransactionStatus;
+        const started = performance.now();
         try {
-          status = await this.#transactions.waitTransaction({ id: txnId }, { signal: options.signal });
+          status = await this.#transactions.waitTransaction({ id: txnId }, { signal: options.signal, timeoutMs });
         } catch (error) {
           if (!(error instanceof EdgeError && isTemporary(error))) {
             throw error;
@@ -146,10 +177,10 @@ export class EdgeClient implements Transport {
         if (status.state === State.COMMITTED) {
           this.session.join(status.originalTxnId || txnId);
         }
-        if ([State.COMMITTED, State.ABORTED, State.STUCK].includes(status.state)) {
+        if (status.state === State.COMMITTED || status.state === State.ABORTED || status.state === State.STUCK) {
           return status;
         }
-        await scope.sleep(this.#edges.delay(round));
+        await scope.sleep(Math.max(0, this.#edges.delay(round) - (performance.now() - started)));
       }
     } finally {
       scope.end();
@@ -170,7 +201,7 @@ export class EdgeClient implements Transport {
     input: MessageInitShape<I>,
     contextValues?: ContextValues,
   ): Promise<UnaryResponse<I, O>> {
-    return send(this.#edges, this.session, this.#clock, { method, signal, timeoutMs, header, input, contextValues });
+    return send(this.#parts, { method, signal, timeoutMs, header, input, contextValues });
   }
 
   /** Implements Transport. Unlike `subscribe`, `liveList` and `liveQuery`, it does not reopen a broken stream. */

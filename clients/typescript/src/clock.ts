@@ -4,6 +4,9 @@ import type { ClockService } from "./gen/rkcy/edge/v1/clock_pb.js";
 /** maxAgeMs is how long a measurement of the skew is used. */
 const maxAgeMs = 3_600_000;
 
+/** maxTransitMs is the longest time that a response is assumed to travel. A longer call has waited for the network. */
+const maxTransitMs = 500;
+
 /** Clock tells the time by the edges' clock, because the device's may be off by any amount. */
 export class Clock {
   readonly #service: Client<typeof ClockService>;
@@ -28,7 +31,7 @@ export class Clock {
     const [wall, monotonic] = [Date.now(), performance.now()];
     // The edge read its clock at some time during the call. Assume the smallest skew that explains the reading, so that
     // a slow call does not distort a correct clock.
-    const aheadMs = Math.min(Math.max(0, told - wall), told - wall + (monotonic - started));
+    const aheadMs = Math.min(Math.max(0, told - wall), told - wall + Math.min(monotonic - started, maxTransitMs));
     this.#skew = { aheadMs, wall, monotonic };
     return wall + aheadMs;
   }

@@ -8,17 +8,24 @@ export interface Config {
   urls: readonly string[];
   /** A bearer token or an API key, or a function that returns one. */
   token?: string | TokenProvider;
-  /** The time limit of a request with all its attempts, unless the call sets its own. Default 30,000. */
+  /**
+   * The time limit of a request, unless the call sets its own. It includes the wait for the network and for earlier
+   * writes, and nothing else limits the number of attempts. Default 30,000.
+   */
   timeoutMs?: number;
-  /** How many times a request is sent at most. Subscriptions and `outcome` have no limit. Default 8. */
-  attempts?: number;
+  /**
+   * Send one write at a time, so that writes take effect in the order of their calls. Turn it off in a server that
+   * shares the client among many users. Default true.
+   */
+  ordered?: boolean;
   /** The delay before the first retry. It doubles with each attempt, and has random jitter. Default 100. */
   backoffMs?: number;
   /** The limit to which the delay grows, unless the edge asks for a longer one. Default 5,000. */
   maxBackoffMs?: number;
   /**
-   * A subscription that gets neither an event nor a heartbeat for about this long is reopened at the next edge. The
-   * client asks for at least four heartbeats in this time, but gets at most four per second. Default 60,000.
+   * A connection that is silent for this long is presumed dead. A subscription is then reopened at the next edge. A
+   * request is sent again with the same idempotency key, and the first response counts. The client asks for at least
+   * two heartbeats in this time, but gets at most four per second. Default 10,000.
    */
   idleMs?: number;
   /**
@@ -37,12 +44,12 @@ export interface Config {
 }
 
 /** Limits holds the numeric settings of a Config. */
-export type Limits = Required<Pick<Config, "timeoutMs" | "attempts" | "backoffMs" | "maxBackoffMs" | "idleMs">>;
+export type Limits = Required<Pick<Config, "timeoutMs" | "backoffMs" | "maxBackoffMs" | "idleMs">>;
 
 /** limitsOf applies the defaults, and throws a RangeError for an invalid setting. */
 export function limitsOf(config: Config): Limits {
-  const { timeoutMs = 30_000, attempts = 8, backoffMs = 100, maxBackoffMs = 5_000, idleMs = 60_000 } = config;
-  const limits = { timeoutMs, attempts, backoffMs, maxBackoffMs, idleMs };
+  const { timeoutMs = 30_000, backoffMs = 100, maxBackoffMs = 5_000, idleMs = 10_000 } = config;
+  const limits = { timeoutMs, backoffMs, maxBackoffMs, idleMs };
   for (const [name, value] of Object.entries(limits)) {
     if (!(value > 0)) {
       throw new RangeError(`${name} is ${value}, but must be positive`);

@@ -6,6 +6,9 @@ import { Scope } from "./scope.js";
 import { Socket } from "./socket.js";
 import { Tokens } from "./tokens.js";
 
+/** maxHeartbeatMs is the longest interval between heartbeats that an edge allows. */
+const maxHeartbeatMs = 15_000;
+
 /** Edge is one of the edges that a client can use. */
 export interface Edge {
   readonly url: string;
@@ -56,6 +59,19 @@ export class Edges {
     return this.#all[this.#at] as Edge;
   }
 
+  get count(): number {
+    return this.#all.length;
+  }
+
+  /** The interval at which streams ask for heartbeats. One can be late by more than that without ending its stream. */
+  get heartbeatMs(): number {
+    return Math.min(Math.ceil(this.limits.idleMs * 0.4), maxHeartbeatMs);
+  }
+
+  use(edge: Edge): void {
+    this.#at = this.#all.indexOf(edge);
+  }
+
   /** Switches to the next edge, unless another call has already left the given one. */
   leave(edge: Edge): void {
     if (edge === this.current) {
@@ -81,12 +97,19 @@ export class Edges {
     this.#sockets.forEach((socket) => socket.close(closedError()));
   }
 
+  /** Closes the WebSockets that have received nothing since the cutoff, a time of Date.now. */
+  closeSilentSockets(cutoff: number): void {
+    for (const socket of this.#sockets.filter(({ heardAt }) => heardAt < cutoff)) {
+      socket.close(localError(Code.Unavailable, `the WebSocket to ${socket.url} is silent`));
+    }
+  }
+
   /** Returns the WebSocket to an edge for a token, which it opens if necessary, or undefined if there can be none. */
   socketTo(edge: Edge, token: string | undefined): Socket | undefined {
     let socket = this.#existing(edge, token);
     if (!socket && edge.webSocket) {
       try {
-        socket = new Socket(edge.url, token, this.limits.idleMs);
+        socket = new Socket(edge.url, token);
       } catch {
         return undefined; // the token is not a valid subprotocol name, or the page may not open WebSockets
       }

@@ -2,7 +2,7 @@ import { durationMs } from "@bufbuild/protobuf/wkt";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { ErrorInfoSchema, RetryInfoSchema } from "./gen/google/rpc/error_details_pb.js";
 import type { Status } from "./gen/google/rpc/status_pb.js";
-import { Code as TxnCode, type Error as TxnError } from "./gen/rkcy/v1/txn_pb.js";
+import { Code as TxnCode, CodeSchema as TxnCodeSchema, type Error as TxnError } from "./gen/rkcy/v1/txn_pb.js";
 
 /** The reasons that are more specific than a code. Any other error from an edge has its code's name as the reason. */
 export type Reason =
@@ -46,18 +46,28 @@ export class EdgeError extends ConnectError {
 }
 
 /**
+ * NotSentError reports that a write has never left the client, so it has not taken effect and never will. Its code tells
+ * why, such as Aborted if an earlier write ended with an unknown outcome.
+ */
+export class NotSentError extends EdgeError {
+  constructor(cause: EdgeError) {
+    super(cause);
+    this.message += " (the request was not sent)";
+  }
+}
+
+/**
  * UnknownOutcomeError reports that a request may or may not have taken effect, or may still take effect. Its code and
  * message are those of the last attempt.
  */
 export class UnknownOutcomeError extends EdgeError {
   override readonly retryAfterMs = undefined;
+  /** Sending the same request with this key is safe. It is undefined if the method ignores idempotency keys. */
+  readonly idempotencyKey: string | undefined;
 
-  constructor(
-    last: EdgeError,
-    /** Sending the same request with this key is safe. It is undefined if the method ignores idempotency keys. */
-    readonly idempotencyKey: string | undefined,
-  ) {
+  constructor(last: EdgeError, idempotencyKey: string | undefined) {
     super(last);
+    this.idempotencyKey = idempotencyKey;
     this.message += " (the request may have taken effect)";
   }
 }
@@ -101,6 +111,18 @@ export function attemptError(thrown: unknown, url: string): EdgeError {
   return localError(code, `no response from an edge at ${url}: ${error.rawMessage}`, thrown);
 }
 
+/** neverConnected reports whether an attempt has failed before it had a connection. Node.js reveals that; browsers do not. */
+export function neverConnected(error: unknown): boolean {
+  if (!(error instanceof Error)) {
+    return false;
+  }
+  if (error instanceof AggregateError) { // the host has several addresses
+    return error.errors.length > 0 && error.errors.every(neverConnected);
+  }
+  const { syscall } = error as { syscall?: unknown };
+  return syscall === "connect" || syscall === "getaddrinfo" || neverConnected(error.cause);
+}
+
 /** isFinal reports whether every retry with the same idempotency key would fail with the error, whatever its code suggests. */
 export function isFinal({ info }: EdgeError): boolean {
   return ("no_retry" in info || "saga" in info || "kept" in info || info["outcome"] === "kept") && info["outcome"] !== "unknown";
@@ -140,7 +162,7 @@ export function isRecorded(error: EdgeError): boolean {
   return recorded && !leavesDoubt(error);
 }
 
-const txnCodes: Record<TxnCode, Code> = {
+const txnCodes: Record<number, Code> = {
   [TxnCode.UNSPECIFIED]: Code.Internal,
   [TxnCode.INVALID_ARGUMENT]: Code.InvalidArgument,
   [TxnCode.NOT_FOUND]: Code.NotFound,
@@ -160,7 +182,8 @@ const txnCodes: Record<TxnCode, Code> = {
 
 /** fromTxnError converts an error inside a message, such as that of an ABORTED event. */
 export function fromTxnError(error: TxnError): EdgeError {
-  const info = { desc: ErrorInfoSchema, value: { reason: TxnCode[error.code] ?? "INTERNAL", metadata: error.details } };
+  const reason = TxnCodeSchema.value[error.code]?.localName ?? "INTERNAL";
+  const info = { desc: ErrorInfoSchema, value: { reason, metadata: error.details } };
   return new EdgeError(new ConnectError(error.message, txnCodes[error.code] ?? Code.Internal, undefined, [info]));
 }
 

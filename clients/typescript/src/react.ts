@@ -2,6 +2,7 @@ import type { DescMessage, DescMethodUnary, MessageInitShape, MessageShape } fro
 import { useCallback, useEffect, useMemo, useRef, useSyncExternalStore } from "react";
 import type { EdgeClient } from "./client.js";
 import type { Row } from "./concern.js";
+import { type ConnectionSnapshot, idleConnection } from "./connection.js";
 import type { EdgeError } from "./errors.js";
 import { type ListSnapshot, type LiveListQuery, loadingList } from "./live-list.js";
 import { loadingQuery, type QuerySnapshot } from "./live-query.js";
@@ -19,6 +20,11 @@ export interface InstanceSnapshot<T> {
 }
 
 const loadingInstance: InstanceSnapshot<never> = { state: "loading", row: undefined };
+
+/** useConnection returns whether the client is offline, and how many of its writes are waiting. */
+export function useConnection(edge: EdgeClient): ConnectionSnapshot {
+  return useSyncExternalStore(edge.connection.subscribe, edge.connection.snapshot, () => idleConnection);
+}
 
 /**
  * useLiveList follows a live list while the component is mounted. The query is compared by value, so it can be an

@@ -1,14 +1,18 @@
 import { create, type DescMessage, type DescMethodUnary, fromBinary, type MessageInitShape, type MessageShape, toBinary } from "@bufbuild/protobuf";
 import { Code, type ContextValues, type UnaryResponse } from "@connectrpc/connect";
 import type { Clock } from "./clock.js";
-import { authorized, type Edges } from "./edges.js";
+import { authorized, type Edge, type Edges } from "./edges.js";
 import {
-  attemptError, blamesEdge, CommittedError, type EdgeError, isFinal, isRecorded, leavesDoubt, localError, UnknownOutcomeError,
+  attemptError, blamesEdge, CommittedError, type EdgeError, isFinal, isRecorded, leavesDoubt, localError, neverConnected, NotSentError,
+  UnknownOutcomeError,
 } from "./errors.js";
 import { ClockService } from "./gen/rkcy/edge/v1/clock_pb.js";
 import { honorsKeys, isRandomKey, isReadOnly, newIdempotencyKey, partitionKeyOf } from "./idempotency.js";
+import type { Network } from "./network.js";
+import { Scope } from "./scope.js";
 import type { Session } from "./session.js";
 import { SocketBroken } from "./socket.js";
+import type { Writes } from "./writes.js";
 
 /** Request holds the arguments of a unary call. */
 export interface Request<I extends DescMessage, O extends DescMessage> {
@@ -20,89 +24,214 @@ export interface Request<I extends DescMessage, O extends DescMessage> {
   contextValues: ContextValues | undefined;
 }
 
+/** Parts holds what all calls of a client share. */
+export interface Parts {
+  edges: Edges;
+  network: Network;
+  writes: Writes;
+  session: Session;
+  clock: Clock;
+}
+
+/** send makes a unary call. A write first waits for the client's earlier writes. */
+export async function send<I extends DescMessage, O extends DescMessage>(parts: Parts, request: Request<I, O>): Promise<UnaryResponse<I, O>> {
+  return new Call(parts, request).run();
+}
+
 /**
- * send makes attempts until one succeeds, or until another would be unsafe or useless. A request that is neither
- * read-only nor protected by an idempotency key is repeated only if the edge reports that it had no effect.
+ * Call makes attempts until one succeeds, until another would be unsafe or useless, or until the deadline. A request
+ * that is neither read-only nor protected by an idempotency key is repeated only if the edge reports that it had no effect.
  */
-export async function send<I extends DescMessage, O extends DescMessage>(
-  edges: Edges,
-  session: Session,
-  clock: Clock,
-  request: Request<I, O>,
-): Promise<UnaryResponse<I, O>> {
-  const { method } = request;
-  const input = snapshot(method.input, request.input);
-  const header = new Headers(request.header);
-  const writes = !isReadOnly(method);
-  // Even a failed request may have committed some of its transactions.
-  const remember = (response: Headers) => writes && session.join(response.get("rkcy-txn-id") ?? "");
+class Call<I extends DescMessage, O extends DescMessage> {
+  readonly #parts: Parts;
+  readonly #request: Request<I, O>;
+  readonly #input: MessageShape<I>;
+  readonly #header: Headers;
+  readonly #writes: boolean;
+  readonly #repeatable: boolean;
+  readonly #deadline: number;
+  readonly #scope: Scope;
+  /** The attempts that have been replaced because they were silent. If one was only slow, its response still counts. */
+  readonly #overdue: Promise<UnaryResponse<I, O>>[] = [];
+  #usesSocket: boolean;
+  #key: string | undefined;
+  #token: string | undefined;
+  /** Whether an attempt may have left the device. */
+  #sent = false;
+  /** Whether an attempt may have taken effect. */
+  #inDoubt = false;
 
-  const timeoutMs = request.timeoutMs ?? edges.limits.timeoutMs;
-  const deadline = timeoutMs > 0 ? performance.now() + timeoutMs : Infinity;
-  const scope = edges.enter(request.signal);
-  scope.expireIn(timeoutMs);
-  let key: string | undefined;
-  let inDoubt = false; // an attempt so far may have taken effect
-  let refreshed = false;
-  try {
-    if (honorsKeys(method)) {
-      key = header.get("idempotency-key") ||
-        newIdempotencyKey(await clock.now({ signal: request.signal, timeoutMs }), partitionKeyOf(method, input));
-      header.set("idempotency-key", key);
-    }
-    // Unless a key is random, each caller has its own record for it. A new token may name another caller, for whom a
-    // request that is in doubt would take effect a second time.
-    const keepsToken = () => inDoubt && !isRandomKey(key ?? "");
-    const repeatable = !writes || key !== undefined;
+  constructor(parts: Parts, request: Request<I, O>) {
+    const { method } = request;
+    this.#parts = parts;
+    this.#request = request;
+    this.#input = snapshot(method.input, request.input);
+    this.#header = new Headers(request.header);
+    this.#writes = !isReadOnly(method);
+    this.#repeatable = !this.#writes || honorsKeys(method);
     // A request that is not repeatable would fail for good if the socket broke. The edge's clock is not on the socket.
-    let shares = repeatable && method.parent.typeName !== ClockService.typeName;
-    let token: string | undefined;
+    this.#usesSocket = this.#repeatable && method.parent.typeName !== ClockService.typeName;
+    const timeoutMs = request.timeoutMs ?? parts.edges.limits.timeoutMs;
+    this.#deadline = timeoutMs > 0 ? performance.now() + timeoutMs : Infinity;
+    this.#scope = parts.edges.enter(request.signal);
+    this.#scope.expireIn(timeoutMs);
+  }
+
+  async run(): Promise<UnaryResponse<I, O>> {
+    try {
+      return await (this.#writes ? this.#parts.writes.run(this.#scope, () => this.#write()) : this.#retry());
+    } catch (error) {
+      throw this.#writes && !this.#sent ? new NotSentError(error as EdgeError) : error;
+    } finally {
+      this.#scope.end();
+    }
+  }
+
+  async #write(): Promise<UnaryResponse<I, O>> {
+    const { method, signal } = this.#request;
+    if (honorsKeys(method)) {
+      this.#key = this.#header.get("idempotency-key") || undefined;
+      if (this.#key === undefined) {
+        await this.#parts.network.reachable(this.#scope); // the key must not age while the device is offline
+        const now = await this.#parts.clock.now({ signal, timeoutMs: this.#timeLeft() });
+        this.#key = newIdempotencyKey(now, partitionKeyOf(method, this.#input));
+      }
+      this.#header.set("idempotency-key", this.#key);
+    }
+    try {
+      const response = await this.#retry();
+      this.#remember(response.header);
+      return response;
+    } catch (error) {
+      throw this.#inDoubt ? new UnknownOutcomeError(error as EdgeError, this.#key) : error;
+    }
+  }
+
+  async #retry(): Promise<UnaryResponse<I, O>> {
+    const { edges, network } = this.#parts;
+    const scope = this.#scope;
+    let refreshed = false;
+    let last: EdgeError | undefined;
     for (let attempt = 1; ; attempt++) {
-      if (!keepsToken()) {
-        token = await scope.wait(edges.tokens.get());
-      }
-      scope.signal.throwIfAborted();
-      const credentials = authorized(header, token);
-      const edge = edges.current;
-      const left = deadline === Infinity ? 0 : Math.max(1, Math.ceil(deadline - performance.now()));
-      let error: EdgeError;
       try {
-        const socket = shares ? edges.socketForCall(edge, token) : undefined;
-        const response = await (socket?.call(method, input, header, left, scope) ??
-          edge.transport.unary(method, scope.signal, left, credentials, input, request.contextValues));
-        remember(response.header);
-        return response;
+        const late = await this.#orLateResponse(this.#prepare(attempt, last));
+        if (late) {
+          return late;
+        }
+        scope.signal.throwIfAborted();
       } catch (thrown) {
-        shares &&= !(thrown instanceof SocketBroken);
-        error = scope.error ?? attemptError(thrown, edge.url);
-      }
-      remember(error.metadata);
-      inDoubt = writes && (leavesDoubt(error) || (inDoubt && !isRecorded(error)));
-      if (key !== undefined && error.info["outcome"] === "kept") {
-        inDoubt = false;
-        throw new CommittedError(error);
+        if (scope.error) { // the last failure says more than the deadline does
+          throw last && scope.error.code === Code.DeadlineExceeded ? last : scope.error;
+        }
+        last = thrown as EdgeError;
+        if (last.code !== Code.Unavailable) {
+          throw last;
+        }
+        network.suspect(); // the token function has failed, and it probably needs the network too
+        continue;
       }
 
-      const unavailable = blamesEdge(error);
-      if (unavailable) {
-        edges.leave(edge);
+      const credentials = authorized(this.#header, this.#token);
+      const edge = edges.current;
+      try {
+        return await this.#attempt(edge, credentials);
+      } catch (thrown) {
+        this.#usesSocket &&= !(thrown instanceof SocketBroken);
+        last = scope.error ?? attemptError(thrown, edge.url);
       }
-      let retry = error.retryAfterMs !== undefined || (unavailable && repeatable);
-      if (error.code === Code.Unauthenticated && !isFinal(error)) {
-        retry = edges.tokens.reject(token) && !refreshed && !keepsToken();
+      this.#record(last);
+      network.failed(edge, last);
+
+      let retry = last.retryAfterMs !== undefined || (blamesEdge(last) && (this.#repeatable || !this.#sent));
+      if (last.code === Code.Unauthenticated && !isFinal(last)) {
+        retry = edges.tokens.reject(this.#token) && !refreshed && !this.#keepsToken();
         refreshed = true;
+      } else {
+        refreshed = false; // during a long wait, the new token may expire too
       }
-      const delay = edges.delay(attempt, error);
-      if (!retry || attempt >= edges.limits.attempts || performance.now() + delay >= deadline) {
-        throw error;
+      if (!retry || scope.error || performance.now() + (last.retryAfterMs ?? 0) >= this.#deadline) {
+        throw last;
       }
-      edges.reportRetry(error, edge);
-      await scope.sleep(delay);
+      edges.reportRetry(last, edge);
     }
-  } catch (error) {
-    throw inDoubt ? new UnknownOutcomeError(error as EdgeError, key) : error;
-  } finally {
-    scope.end();
+  }
+
+  /** Waits for what an attempt needs: the end of its backoff, an edge that answers, and a token. */
+  async #prepare(attempt: number, last: EdgeError | undefined): Promise<undefined> {
+    const { edges, network } = this.#parts;
+    if (last) {
+      await this.#scope.sleep(edges.delay(attempt - 1, last));
+    }
+    await network.reachable(this.#scope);
+    if (!this.#keepsToken()) {
+      this.#token = await this.#scope.wait(edges.tokens.get());
+    }
+  }
+
+  /**
+   * Sends the request once. A dead connection looks like a slow method, so a silent attempt counts as failed, but is
+   * not canceled. Each such attempt doubles the time that the next one gets.
+   */
+  async #attempt(edge: Edge, credentials: Headers): Promise<UnaryResponse<I, O>> {
+    const { edges, network } = this.#parts;
+    const { method, contextValues } = this.#request;
+    const socket = this.#usesSocket ? edges.socketForCall(edge, this.#token) : undefined;
+    const response = socket?.call(method, this.#input, this.#header, this.#timeLeft(), this.#scope) ??
+      edge.transport.unary(method, this.#scope.signal, this.#timeLeft(), credentials, this.#input, contextValues);
+    if (!this.#repeatable) {
+      return response;
+    }
+    const sentAt = Date.now();
+    const patience = new Scope(undefined);
+    patience.expireIn(edges.limits.idleMs * 2 ** this.#overdue.length);
+    network.watch(patience.signal, (cutoff) => sentAt < cutoff && patience.end());
+    try {
+      return await patience.wait(this.#orLateResponse(response));
+    } catch (thrown) {
+      if (thrown !== patience.error) {
+        throw thrown;
+      }
+      this.#overdue.push(response.catch(() => new Promise<never>(() => {}))); // a later attempt will report any failure
+      this.#usesSocket = false;
+      throw localError(Code.Unavailable, `no response from an edge at ${edge.url}`);
+    } finally {
+      patience.end();
+    }
+  }
+
+  #orLateResponse<T>(promise: Promise<T>): Promise<T | UnaryResponse<I, O>> {
+    return Promise.race([promise, ...this.#overdue]);
+  }
+
+  /** Records what a failed attempt says about the effect of a write. Throws if the write has committed. */
+  #record(error: EdgeError): void {
+    if (!this.#writes || neverConnected(error)) {
+      return;
+    }
+    this.#sent = true;
+    this.#remember(error.metadata); // even a failed request may have committed some of its transactions
+    this.#inDoubt = leavesDoubt(error) || (this.#inDoubt && !isRecorded(error));
+    if (this.#key !== undefined && error.info["outcome"] === "kept") {
+      this.#inDoubt = false;
+      throw new CommittedError(error);
+    }
+  }
+
+  #remember(response: Headers): void {
+    this.#parts.session.join(response.get("rkcy-txn-id") ?? "");
+  }
+
+  /**
+   * Unless a key is random, each caller has its own record for it. A new token may name another caller, for whom a
+   * request that is in doubt would take effect a second time. After an anonymous attempt, any token names another.
+   */
+  #keepsToken(): boolean {
+    return this.#inDoubt && (!isRandomKey(this.#key ?? "") || this.#token === undefined);
+  }
+
+  /** Returns the milliseconds until the deadline, or 0 if there is none. */
+  #timeLeft(): number {
+    return this.#deadline === Infinity ? 0 : Math.max(1, Math.ceil(this.#deadline - performance.now()));
   }
 }
 

@@ -40,13 +40,15 @@ interface Inbox {
 
 /** Socket carries many server streams and calls on one WebSocket. It closes when the last of them ends. */
 export class Socket {
+  readonly url: string;
+  readonly token: string | undefined;
+  /** When the last frame arrived, by Date.now. */
+  heardAt = Date.now();
   /** Resolves to false if the handshake fails. Browsers do not reveal the cause. */
   readonly #opened: Promise<boolean>;
   readonly #socket: WebSocket;
-  readonly #silenceMs: number;
   readonly #inboxes = new Map<string, Inbox>();
   #nextId = 0;
-  #timer: ReturnType<typeof setTimeout> | undefined;
   #closed = false;
   /** The requests and cancellations of the next frame. In protobuf, the concatenation of frames is a frame. */
   #unsent: Uint8Array[] = [];
@@ -56,13 +58,10 @@ export class Socket {
   /** The methods that have returned a large response. */
   readonly #large = new Set<string>();
 
-  /** Connects to an edge. The socket is considered dead if no frame arrives for silenceMs. */
-  constructor(
-    readonly url: string,
-    readonly token: string | undefined,
-    silenceMs: number,
-  ) {
-    this.#silenceMs = silenceMs;
+  /** Connects to an edge. */
+  constructor(url: string, token: string | undefined) {
+    this.url = url;
+    this.token = token;
     const protocols = ["rkcy.edge.v1.proto", ...(token === undefined ? [] : [`rkcy.bearer.${token}`])];
     this.#socket = new WebSocket(`${url.replace(/^http/, "ws")}/v1/ws`, protocols);
     this.#socket.binaryType = "arraybuffer";
@@ -77,7 +76,6 @@ export class Socket {
       // With the package "ws", an error without a listener would end the process.
       this.#socket.onerror = () => fail(Code.Unavailable, "has failed");
     });
-    this.#expectFrame();
   }
 
   get closed(): boolean {
@@ -213,7 +211,7 @@ export class Socket {
   }
 
   #receive(data: ArrayBuffer): void {
-    this.#expectFrame();
+    this.heardAt = Date.now();
     let frame;
     try {
       frame = fromBinary(ServerFrameSchema, new Uint8Array(data));
@@ -244,20 +242,12 @@ export class Socket {
     }
   }
 
-  #expectFrame(): void {
-    clearTimeout(this.#timer);
-    if (!this.#closed && this.#silenceMs < 2 ** 31) {
-      this.#timer = setTimeout(() => this.close(localError(Code.Unavailable, `the WebSocket to ${this.url} is silent`)), this.#silenceMs);
-    }
-  }
-
   /** Closes the WebSocket, and fails its streams and calls. */
   close(error: EdgeError): void {
     if (this.#closed) {
       return;
     }
     this.#closed = true;
-    clearTimeout(this.#timer);
     clearTimeout(this.#linger);
     this.#socket.close();
     for (const inbox of this.#inboxes.values()) {

@@ -2,12 +2,13 @@ import type { DescMessage, DescMethodStreaming, MessageInitShape, MessageShape }
 import { Code } from "@connectrpc/connect";
 import { createAsyncIterable } from "@connectrpc/connect/protocol";
 import { authorized, type Edge, type Edges, notify } from "./edges.js";
-import { attemptError, blamesEdge, type EdgeError, isTemporary } from "./errors.js";
+import { attemptError, blamesEdge, type EdgeError, isTemporary, localError } from "./errors.js";
+import type { Network } from "./network.js";
 import { snapshot } from "./request.js";
 import { Scope } from "./scope.js";
 
-/** maxHeartbeatMs is the longest interval between heartbeats that an edge allows. */
-const maxHeartbeatMs = 15_000;
+/** maxDoublings limits how far the time grows for which a stream may be silent before its first heartbeat. */
+const maxDoublings = 3;
 
 /** FollowOptions are the options of a stream that resumes. */
 export interface FollowOptions {
@@ -22,9 +23,11 @@ export interface FollowOptions {
 /** Streams opens server streams, and reopens them after failures. */
 export class Streams {
   readonly #edges: Edges;
+  readonly #network: Network;
 
-  constructor(edges: Edges) {
+  constructor(edges: Edges, network: Network) {
     this.#edges = edges;
+    this.#network = network;
   }
 
   /**
@@ -37,29 +40,58 @@ export class Streams {
     options: FollowOptions = {},
   ): AsyncGenerator<MessageShape<O>, void, undefined> {
     const edges = this.#edges;
+    const network = this.#network;
     const { idleMs, maxBackoffMs } = edges.limits;
-    const heartbeatMs = Math.min(Math.ceil(idleMs / 4), maxHeartbeatMs);
     const scope = edges.enter(options.signal);
     let failures = 0; // consecutive attempts that failed quickly
     let refreshed = false; // an edge has rejected the previous token, so this one is new
+    let stalls = 0; // consecutive attempts that fell silent before any event; a large result may just need more time
+    let needsUser = false; // an edge has rejected an anonymous attempt
+    let announced = false; // the consumer has been told that the stream is not working
+    const announce = (error: EdgeError) => {
+      announced = true;
+      notify(() => options.onRetry?.(error));
+    };
     try {
       for (;;) {
+        if (!announced && network.isSuspect) {
+          announce(localError(Code.Unavailable, "no edge has answered yet"));
+        }
+        await network.reachable(scope);
         const edge = edges.current;
         const attempt = new Scope(scope.signal);
         // Without jitter, the streams that have left a failed edge together would keep reopening together.
-        const silenceMs = idleMs * (1 + Math.random() / 4);
+        const silenceMs = idleMs * (1 - Math.random() / 10);
         let token: string | undefined;
         let sentAt: number | undefined; // stays undefined if the token function fails
+        let heardAt = Date.now();
         let received = false;
+        let userChanged = false;
         let error: EdgeError;
         try {
-          token = await scope.wait(edges.tokens.get());
-          const input = snapshot(method.input, request(heartbeatMs));
+          attempt.expireIn(silenceMs); // while a token is renewed, the consumer still takes its data for current
+          token = await attempt.wait(edges.tokens.get());
+          if (token === undefined && needsUser) {
+            await this.#awaitSignIn(attempt, edges.delay(++failures));
+            continue;
+          }
+          const input = snapshot(method.input, request(edges.heartbeatMs));
           sentAt = performance.now();
-          attempt.expireIn(silenceMs);
+          attempt.expireIn(silenceMs * 2 ** Math.min(stalls, maxDoublings));
+          network.watch(attempt.signal, (cutoff) => {
+            if (heardAt < cutoff) {
+              attempt.end(localError(Code.Unavailable, "the device has slept or changed its network"));
+            }
+          });
+          edges.tokens.watch(attempt.signal, () => {
+            userChanged = true;
+            attempt.end();
+          });
           const events = await this.#open(edge, token, method, input, attempt);
           for await (const event of events) {
             attempt.expireIn(0); // a slow consumer is not a silent edge
+            heardAt = Date.now();
+            announced = false;
             yield event;
             scope.signal.throwIfAborted();
             if (!received) {
@@ -76,6 +108,14 @@ export class Streams {
           attempt.end();
         }
 
+        if (userChanged) {
+          continue;
+        }
+        if (received) {
+          stalls = 0;
+        } else if (sentAt !== undefined && error.code === Code.DeadlineExceeded) {
+          stalls++;
+        }
         // Only its duration shows that a stream was healthy. It may have no events, or always fail after the first.
         const lasted = sentAt !== undefined && performance.now() - sentAt > maxBackoffMs;
         if (lasted) {
@@ -85,20 +125,33 @@ export class Streams {
         if (lasted || received || (sentAt !== undefined && error.code !== Code.Unauthenticated)) {
           refreshed = false;
         }
+        const renewable = error.code === Code.Unauthenticated && sentAt !== undefined && edges.tokens.reject(token);
         if (sentAt !== undefined && blamesEdge(error)) {
-          edges.leave(edge);
-        } else if (error.code === Code.Unauthenticated && sentAt !== undefined && edges.tokens.reject(token) && !refreshed) {
+          network.failed(edge, error);
+        } else if (renewable && token === undefined) {
+          needsUser = true;
+        } else if (renewable && !refreshed) {
           refreshed = true;
         } else if (!isTemporary(error)) {
           throw error;
         }
         edges.reportRetry(error, edge);
-        notify(() => options.onRetry?.(error));
-        await scope.sleep(edges.delay(++failures, error));
+        failures++;
+        // The expiry of a working stream's token is routine, and the consumer hears of it only if the next attempt fails.
+        if (!(renewable && received && failures === 1)) {
+          announce(error);
+          await scope.sleep(edges.delay(failures, error));
+        }
       }
     } finally {
       scope.end();
     }
+  }
+
+  /** Waits until the user signs in, or until it is time to ask the token function again. */
+  async #awaitSignIn(attempt: Scope, ms: number): Promise<void> {
+    attempt.expireIn(ms);
+    await attempt.wait(new Promise<void>((resolve) => this.#edges.tokens.watch(attempt.signal, resolve))).catch(() => {});
   }
 
   async #open<I extends DescMessage, O extends DescMessage>(

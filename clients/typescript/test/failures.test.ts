@@ -27,7 +27,7 @@ function codeOf(name = ""): Code {
 
 for (const row of JSON.parse(readFileSync(table, "utf8")) as Row[]) {
   test(`failure: ${row.name}`, async (t) => {
-    const { client, calls } = await setup(t, { attempts: 3 });
+    const { client, calls } = await setup(t);
     const admin = { ...Bank.method.deposit, parent: { ...Bank, typeName: "rkcy.admin.v1.Bank" } };
     await client.newIdempotencyKey(); // asks for the time, which must not use up a short timeout
     const caller = new AbortController();
@@ -52,6 +52,9 @@ for (const row of JSON.parse(readFileSync(table, "utf8")) as Row[]) {
       const call = await calls.next();
       edges.push(call.edge);
       keys.add(call.key);
+      if (edges.length === 3 && row.method !== "stream" && row.method !== "outcome") {
+        t.mock.method(performance, "now", () => 1e9); // the Go client has three attempts, and this one has a deadline
+      }
       const fail = () => call.fail({ code: codeOf(attempt.code), reason: attempt.reason, info: attempt.details, retryMs: attempt.retryMs });
       const actions: Record<string, () => unknown> = {
         succeed: () => call.send(AccountSchema, {}),

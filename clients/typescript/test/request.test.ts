@@ -163,7 +163,7 @@ test("a request that cannot be encoded is not sent", async (t) => {
 
 test("concurrent calls share one refresh, and a second rejection is final", async (t) => {
   const requests: boolean[] = [];
-  const { client, calls } = await setup(t, { token: async ({ refresh }) => `t${requests.push(refresh)}` });
+  const { client, calls } = await setup(t, { ordered: false, token: async ({ refresh }) => `t${requests.push(refresh)}` });
   const results = Promise.all([client.service(Bank).deposit({}), client.service(Bank).deposit({})]);
   for (const call of [await calls.next(), await calls.next()]) {
     assert.equal(call.headers.authorization, "Bearer t1");
@@ -208,7 +208,7 @@ test("the same subject at another issuer is another user", async (t) => {
 
 test("nothing is sent if the token provider fails or hangs", async (t) => {
   const cause = new ConnectError("the identity provider is down", Code.Unavailable);
-  const failing = await setup(t, { token: () => Promise.reject(cause) });
+  const failing = await setup(t, { token: () => Promise.reject(cause), timeoutMs: 1_000 });
   const error = await failure(failing.client.service(Bank).deposit({}));
   assert.deepEqual([error.code, error.cause, error instanceof UnknownOutcomeError], [Code.Unavailable, cause, false]);
   const hanging = await setup(t, { token: () => new Promise(() => {}), timeoutMs: 10 });
@@ -264,7 +264,7 @@ test("names and keys have the edge's syntax", () => {
 });
 
 test("an invalid configuration is rejected", () => {
-  for (const config of [{ urls: [] }, { urls: ["edge:11370"] }, { urls: ["http://edge"], attempts: 0 }]) {
+  for (const config of [{ urls: [] }, { urls: ["edge:11370"] }, { urls: ["http://edge"], timeoutMs: 0 }]) {
     assert.throws(() => new EdgeClient(config), RangeError);
   }
 });

@@ -4,10 +4,8 @@ import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { anyPack } from "@bufbuild/protobuf/wkt";
 import { ErrorInfoSchema } from "../src/gen/google/rpc/error_details_pb.js";
 import { ClientFrameSchema, type Envelope, ServerFrameSchema } from "../src/gen/rkcy/edge/v1/envelope_pb.js";
-import { InstanceEventSchema, PushService, SubscribeRequestSchema } from "../src/gen/rkcy/edge/v1/push_pb.js";
+import { InstanceEventSchema, SubscribeRequestSchema } from "../src/gen/rkcy/edge/v1/push_pb.js";
 import { Code, type Config, UnknownOutcomeError } from "../src/index.js";
-import { Scope } from "../src/scope.js";
-import { Socket } from "../src/socket.js";
 import { change, failure, follow, lastChange, Queue, setup } from "./fake.js";
 import { AccountSchema, Bank } from "./gen/test_pb.js";
 
@@ -138,14 +136,13 @@ test("unread events are bounded, and the stream then resumes", async (t) => {
   await result;
 });
 
-test("a silent WebSocket fails its streams", async () => {
-  sockets = new Queue();
-  const scope = new Scope(undefined);
-  const opening = new Socket("http://a", undefined, 10).open(PushService.method.subscribe, create(SubscribeRequestSchema), scope);
-  await (await sockets.next()).request();
-  const events = (await opening) ?? assert.fail("not opened");
-  assert.equal((await failure(events[Symbol.asyncIterator]().next())).code, Code.Unavailable);
-  scope.end();
+test("a silent WebSocket is closed, and its stream resumes on another", async (t) => {
+  const { client } = await start(t, { idleMs: 500 });
+  void failure(follow(client));
+  const silent = await sockets.next();
+  silent.open();
+  assert.notEqual(await sockets.next(), silent);
+  assert.equal(silent.readyState, 3);
 });
 
 /** Returns a client whose first call, a plain request, has opened a WebSocket. */
@@ -161,7 +158,7 @@ async function sharing(t: TestContext, config: Partial<Config> = {}) {
 }
 
 test("concurrent calls share a frame, and end by themselves", async (t) => {
-  const { client, bank, socket } = await sharing(t);
+  const { client, bank, socket } = await sharing(t, { ordered: false });
   const controller = new AbortController();
   const paid = bank.deposit({ id: "a" }, { headers: { "if-match": '"3"' } });
   const [rejected, canceled] = [failure(bank.deposit({ id: "b" })), failure(bank.deposit({ id: "c" }, { signal: controller.signal }))];

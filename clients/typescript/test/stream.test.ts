@@ -38,7 +38,7 @@ test("a permanent error ends a stream", async (t) => {
 });
 
 test("a subscription resumes after temporary errors", async (t) => {
-  const { client, calls } = await setup(t, { attempts: 1 });
+  const { client, calls } = await setup(t);
   const states = client.subscribe(AccountSchema, "a");
   let next = states.next();
   let call = await calls.next();
@@ -79,6 +79,9 @@ test("a silent stream is reopened at the next edge, whether or not it has opened
   const hosts = new Queue<string>();
   let attempts = 0;
   const fetch: typeof globalThis.fetch = async (url, init) => {
+    if (String(url).endsWith("/GetTime")) {
+      return new Response(new Uint8Array(), { headers: { "content-type": "application/proto" } });
+    }
     hosts.push(new URL(String(url)).host);
     if (++attempts === 1) {
       return new Response(new ReadableStream({ start: (c) => init?.signal?.addEventListener("abort", () => c.error()) }), {
@@ -87,7 +90,7 @@ test("a silent stream is reopened at the next edge, whether or not it has opened
     }
     return new Promise((_, reject) => init?.signal?.addEventListener("abort", reject));
   };
-  const client = new EdgeClient({ urls: ["http://a", "http://b"], idleMs: 10, backoffMs: 1, fetch });
+  const client = new EdgeClient({ urls: ["http://a", "http://b"], idleMs: 100, backoffMs: 1, fetch });
   t.after(() => client.close());
   void failure(follow(client));
   assert.deepEqual([await hosts.next(), await hosts.next(), await hosts.next()], ["a", "b", "a"]);
@@ -200,7 +203,7 @@ test("heartbeats keep a quiet list open, and only their absence ends its stream"
   const seen = new Queue<string>();
   list.subscribe(({ state, rows }) => seen.push([state, ...rows.map(({ key }) => key)].join(" ")));
   const call = await calls.next();
-  assert.equal(call.input(SubscribeListRequestSchema).heartbeatMs, 10_000);
+  assert.equal(call.input(SubscribeListRequestSchema).heartbeatMs, 15_000);
   call.send(ListEventSchema, {});
   await list.until();
   for (let beat = 0; beat < 8; beat++) {
@@ -298,7 +301,7 @@ test("a slow token function does not make a rejected token look as if it had wor
 });
 
 test("a live list and a subscription outlast a proxy's 404 page, and try each URL", async (t) => {
-  const { client, calls } = await setup(t, { attempts: 1, maxBackoffMs: 1 });
+  const { client, calls } = await setup(t, { maxBackoffMs: 1 });
   /** Breaks a stream, shows the page to the next attempts, and returns the attempt after those. */
   const outage = async (call: Call, ended: Promise<unknown>) => {
     const next = () => Promise.race([calls.next(), ended.then(() => assert.fail("the stream has ended"))]);
@@ -364,7 +367,7 @@ test("a live query renews its token, and keeps its value if the new stream start
   const never = failure(query.until(({ balance }) => balance === 6n));
   query.close();
   assert.equal((await never).code, Code.Canceled);
-  assert.deepEqual(states, ["loading", "live", "reconnecting", "live", "closed"]);
+  assert.deepEqual(states, ["loading", "live", "closed"]);
   assert.equal(query.snapshot().value, value);
 });
 

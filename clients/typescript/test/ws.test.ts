@@ -14,5 +14,5 @@ test("with the package ws, a closed port causes a retry", async (t) => {
   const client = new EdgeClient({ urls, webSocket: true, backoffMs: 1, onRetry: (error) => retries.push(error.code) });
   t.after(() => client.close());
   void failure(follow(client));
-  assert.deepEqual([await retries.next(), await retries.next()], [Code.Unavailable, Code.Unavailable]);
+  assert.equal(await retries.next(), Code.Unavailable);
 });

@@ -43,7 +43,7 @@ function Characters({ id, edge, owner }) {
 /** asUser calls the game with a new token. */
 async function asUser(call) {
   const token = async () => (await users.signinSilent()).access_token;
-  const edge = new EdgeClient({ urls: [location.origin], token, timeoutMs: 120_000, attempts: 30 });
+  const edge = new EdgeClient({ urls: [location.origin], token, timeoutMs: 120_000 });
   try {
     await call(edge.service(RpgService));
   } finally {

@@ -17,7 +17,7 @@ async function signIn(user: string): Promise<string> {
 // The first token is invalid, as if it had expired, so the client asks for another.
 const token = ({ refresh }: { refresh: boolean }) => (refresh ? signIn(user) : "expired");
 
-const edge = new EdgeClient({ urls, token, timeoutMs: 120_000, attempts: 30 });
+const edge = new EdgeClient({ urls, token, timeoutMs: 120_000 });
 const rpg = edge.service(RpgService);
 
 const player = await rpg.createPlayer({ player: { username: user } });
@@ -75,7 +75,7 @@ for await (const row of edge.subscribe(CharacterSchema, id)) {
 }
 
 const outcome = await edge.outcome(txnId);
-console.log("outcome:", TransactionStatus_State[outcome.state]);
+console.log("outcome:", outcome.state === TransactionStatus_State.COMMITTED ? "COMMITTED" : "not committed");
 await view.until(({ characters }) => characters.length === 1);
 
 // The function fails while the player does not exist, but the live query goes on.
