@@ -98,7 +98,7 @@ func TestTypeScriptImportsResolve(t *testing.T) {
 				continue
 			}
 			relative++
-			target := strings.TrimSuffix(path.Join(path.Dir(f.Name), match[1]), ".js") + ".ts"
+			target := path.Join(path.Dir(f.Name), match[1]) // without a tsconfig.json, imports name the files themselves
 			if !slices.ContainsFunc(files, func(f compile.File) bool { return f.Name == target }) {
 				t.Errorf("%s imports %s, which is not generated", f.Name, match[1])
 			}

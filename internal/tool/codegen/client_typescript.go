@@ -22,18 +22,24 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// typeScriptParameter makes protoc-gen-es write TypeScript whose imports resolve both in Node.js and in bundlers.
-const typeScriptParameter = "target=ts,import_extension=js"
+// typeScriptParameter, followed by an extension, configures protoc-gen-es. Erasable syntax has objects instead of enums,
+// which neither Node.js nor Vite's template accepts.
+const typeScriptParameter = "target=ts,erasable_syntax=true,import_extension="
 
 // TypeScript returns the TypeScript client, in rkcy/client, and the types for the .proto files in protoDir, for those
 // of the client, and for their imports. outDir is the directory for which they are intended; it selects the
-// installation of protoc-gen-es, and need not exist.
+// installation of protoc-gen-es and the style of imports, and need not exist.
 func TypeScript(ctx context.Context, protoDir, outDir string) ([]compile.File, error) {
-	plugin, err := findPlugin(outDir)
+	outDir, err := filepath.Abs(outDir)
 	if err != nil {
 		return nil, err
 	}
-	client, protos, err := clientFiles()
+	plugin, err := FindTypeScriptPlugin(outDir)
+	if err != nil {
+		return nil, err
+	}
+	extension := importExtension(outDir)
+	client, protos, err := clientFiles(extension)
 	if err != nil {
 		return nil, err
 	}
@@ -41,7 +47,7 @@ func TypeScript(ctx context.Context, protoDir, outDir string) ([]compile.File, e
 	if err != nil {
 		return nil, err
 	}
-	files, err := compile.Program(plugin, typeScriptParameter)(ctx, request)
+	files, err := compile.Program(plugin, typeScriptParameter+extension)(ctx, request)
 	if err != nil {
 		return nil, err
 	}
@@ -107,8 +113,15 @@ func keyColumnTypes(message *descriptorpb.DescriptorProto) string {
 // typesImport matches an import of generated types in the client's source.
 var typesImport = regexp.MustCompile(`"\./gen/(\S+)_pb\.js"`)
 
-// clientFiles returns the source of the client, and the .proto files whose types it imports.
-func clientFiles() (files []compile.File, protos []string, err error) {
+// relativeImport matches any import of another file in the client's source.
+var relativeImport = regexp.MustCompile(`(from "\.[^"]+)\.js"`)
+
+// clientFiles returns the source of the client, with the given importExtension, and the .proto files whose types it imports.
+func clientFiles(extension string) (files []compile.File, protos []string, err error) {
+	suffix := "." + extension
+	if extension == "none" {
+		suffix = ""
+	}
 	entries, err := fs.ReadDir(typescript.Sources, "src")
 	if err != nil {
 		return nil, nil, err
@@ -123,15 +136,16 @@ func clientFiles() (files []compile.File, protos []string, err error) {
 		}
 		// The project may have other compiler options than the client, and need not have React. Its own calls are still checked.
 		content := "// @ts-nocheck\n" + strings.ReplaceAll(string(text), `"./gen/`, `"../../`)
+		content = relativeImport.ReplaceAllString(content, "${1}"+suffix+`"`)
 		files = append(files, compile.File{Name: "rkcy/client/" + entry.Name(), Content: content})
 	}
 	slices.Sort(protos)
 	return files, slices.Compact(protos), nil
 }
 
-// findPlugin returns the path of protoc-gen-es. Like Node.js, it searches the node_modules of dir and of its
+// FindTypeScriptPlugin returns the path of protoc-gen-es. Like Node.js, it searches the node_modules of dir and of its
 // parents.
-func findPlugin(dir string) (string, error) {
+func FindTypeScriptPlugin(dir string) (string, error) {
 	if _, err := exec.LookPath("node"); err != nil {
 		return "", errors.New("node is not in PATH; install Node.js 20 or newer to generate TypeScript")
 	}
@@ -139,16 +153,11 @@ func findPlugin(dir string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	for {
-		if path, err := exec.LookPath(filepath.Join(at, "node_modules", ".bin", "protoc-gen-es")); err == nil {
-			return path, nil
-		}
-		parent := filepath.Dir(at)
-		if parent == at { // later versions of the plugin need Node.js 22
-			return "", fmt.Errorf(
-				"protoc-gen-es is not in the node_modules of %s or of its parents; run this command next to your package.json: "+
-					"npm install --save-dev @bufbuild/protoc-gen-es@2.13", dir)
-		}
-		at = parent
+	path := findUpward(at, "node_modules/.bin/protoc-gen-es")
+	if path == "" { // later versions of the plugin need Node.js 22
+		return "", fmt.Errorf(
+			"protoc-gen-es is not in the node_modules of %s or of its parents; run this command next to your package.json: "+
+				"npm install --save-dev @bufbuild/protoc-gen-es@2.13", dir)
 	}
+	return path, nil
 }

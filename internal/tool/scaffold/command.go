@@ -36,7 +36,7 @@ func Tool() *cobra.Command {
 // Commands returns the rkcy subcommands new, dev, gen, page, import and guard.
 func Commands() []*cobra.Command {
 	dev := devloop.Command(
-		devloop.Step{Reads: isProto, Run: regenerate},
+		devloop.Step{Reads: isGenSource, Run: regenerate},
 		devloop.Step{Reads: isPageSource, Run: buildPage, Check: checkPage, Optional: true},
 	)
 	return []*cobra.Command{newNew(), dev, newGen(), newPage(), newImport(), newGuard()}
