@@ -18,7 +18,8 @@ import (
 func (e *edgeRole) newPush() *push.Service {
 	types, db := e.cfg.Application.Types(), e.database
 	lists := livelist.Config{
-		Database: query.Live{Target: db.Target},
+		Database:  query.Live{Target: db.Target},
+		Positions: db.Positions,
 		Storage: func(concern string) (*rkcyv1.ConcernConfig, string, error) {
 			return topology.StorageOf(e.published(), concern)
 		},

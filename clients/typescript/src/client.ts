@@ -1,5 +1,4 @@
-import { type DescMessage, type DescMethodStreaming, type DescMethodUnary, type DescService, equals, type MessageInitShape, type MessageShape } from "@bufbuild/protobuf";
-import { AnySchema } from "@bufbuild/protobuf/wkt";
+import { type DescMessage, type DescMethodStreaming, type DescMethodUnary, type DescService, type MessageInitShape, type MessageShape } from "@bufbuild/protobuf";
 import { type CallOptions, type Client, Code, type ContextValues, createClient, type StreamResponse, type Transport, type UnaryResponse } from "@connectrpc/connect";
 import { Clock } from "./clock.js";
 import { concernName, type Row, toRow } from "./concern.js";
@@ -12,8 +11,10 @@ import { ClockService } from "./gen/rkcy/edge/v1/clock_pb.js";
 import { type InstanceEvent, InstanceEvent_Kind, PushService } from "./gen/rkcy/edge/v1/push_pb.js";
 import { Consistency, ReadService } from "./gen/rkcy/edge/v1/read_pb.js";
 import { newIdempotencyKey } from "./idempotency.js";
+import { LiveInstance, sameState } from "./live-instance.js";
 import { LiveList, type LiveListQuery } from "./live-list.js";
 import { LiveQuery } from "./live-query.js";
+import { Subscriptions } from "./live.js";
 import { Network } from "./network.js";
 import { type Query, queryText } from "./query.js";
 import { type Parts, send } from "./request.js";
@@ -38,6 +39,7 @@ export class EdgeClient implements Transport {
   readonly #edges: Edges;
   readonly #parts: Parts;
   readonly #streams: Streams;
+  readonly #subscriptions: Subscriptions;
   readonly #reads = createClient(ReadService, this);
   readonly #transactions = createClient(TransactionService, this);
   readonly #clock = new Clock(createClient(ClockService, this));
@@ -50,6 +52,7 @@ export class EdgeClient implements Transport {
     this.connection = network.connection;
     this.#parts = { edges: this.#edges, network, writes, session: this.session, clock: this.#clock };
     this.#streams = new Streams(this.#edges, network);
+    this.#subscriptions = new Subscriptions(this.#streams, () => this.session.ids().length > 0);
   }
 
   /** The URL of the edge that the next attempt will use. */
@@ -119,7 +122,7 @@ export class EdgeClient implements Transport {
 
   /** Follows the instances that a query selects, such as `{ orderBy: "score desc", limit: 10 }`. */
   liveList<Desc extends DescMessage>(schema: Desc, query: LiveListQuery<Desc> = {}, options: { signal?: AbortSignal } = {}): LiveList<Desc> {
-    return new LiveList(this.#streams, schema, query, options.signal);
+    return new LiveList(this.#subscriptions, schema, query, options.signal);
   }
 
   /** Follows the response of a read-only method, which the edge runs again whenever something that it has read changes. */
@@ -128,12 +131,35 @@ export class EdgeClient implements Transport {
     request: MessageInitShape<I>,
     options: { signal?: AbortSignal } = {},
   ): LiveQuery<O> {
-    return new LiveQuery(this.#streams, method, request, options.signal);
+    return new LiveQuery(this.#subscriptions, method, request, options.signal);
+  }
+
+  /** Follows an instance, even if it is deleted, is created again or changes its owner. */
+  liveInstance<Desc extends DescMessage>(schema: Desc, key: string, options: { signal?: AbortSignal } = {}): LiveInstance<Desc> {
+    return new LiveInstance(this.#subscriptions, schema, key, options.signal);
+  }
+
+  /**
+   * Waits until every open live list, query and instance shows all writes that had returned before the call, whether or
+   * not they have changed it. Those that are opened later show them from the start. It throws DeadlineExceeded after the
+   * timeout of a request; the writes have taken effect all the same.
+   *
+   * It costs about as much as reading each of them once. Concurrent calls share that work.
+   */
+  async sync(options: { signal?: AbortSignal; timeoutMs?: number } = {}): Promise<void> {
+    const scope = this.#edges.enter(options.signal);
+    scope.expireIn(options.timeoutMs ?? this.#edges.limits.timeoutMs);
+    try {
+      await this.#subscriptions.refresh(scope);
+    } finally {
+      scope.end();
+    }
   }
 
   /**
    * Yields the current state of an instance and then each new state once: undefined if it is absent. A slow consumer skips
-   * to the latest state. The stream resumes at any edge.
+   * to the latest state. The stream resumes at any edge. Unlike `liveInstance`, it does not tell when it is stale, and
+   * `sync` does not wait for it.
    */
   async *subscribe<Desc extends DescMessage>(
     schema: Desc,
@@ -245,9 +271,4 @@ export class EdgeClient implements Transport {
       throw fail(thrown);
     }
   }
-}
-
-/** sameState also compares the values, because a version can repeat after a recovery has lost changes. */
-function sameState(a: InstanceEvent, b: InstanceEvent): boolean {
-  return a.version === b.version && (a.instance && b.instance ? equals(AnySchema, a.instance, b.instance) : a.instance === b.instance);
 }

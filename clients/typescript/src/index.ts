@@ -7,6 +7,7 @@ export { CommittedError, EdgeError, fromTxnError, isRecorded, NotSentError, type
 export { type TransactionStatus, TransactionStatus_State } from "./gen/rkcy/admin/v1/admin_pb.js";
 export { Consistency } from "./gen/rkcy/edge/v1/read_pb.js";
 export { joinKey, splitKey } from "./key.js";
+export type { InstanceSnapshot, LiveInstance } from "./live-instance.js";
 export type { ListSnapshot, LiveList, LiveListQuery } from "./live-list.js";
 export type { LiveQuery, QuerySnapshot } from "./live-query.js";
 export type { LiveState } from "./live.js";

@@ -3,9 +3,8 @@ import { anyUnpack } from "@bufbuild/protobuf/wkt";
 import { Code } from "@connectrpc/connect";
 import { EdgeError, fromStatus, localError } from "./errors.js";
 import { PushService, type QueryEvent, QueryEventSchema } from "./gen/rkcy/edge/v1/push_pb.js";
-import { Live, type LiveState } from "./live.js";
+import { Live, type LiveState, type Subscriptions } from "./live.js";
 import { snapshot } from "./request.js";
-import type { Streams } from "./streams.js";
 
 /**
  * QuerySnapshot is the state of a live query at one time. It never changes. `value` is the method's response.
@@ -23,20 +22,32 @@ export const loadingQuery: QuerySnapshot<never> = { state: "loading", value: und
 
 /** LiveQuery follows the response of a read-only method. Create one with `EdgeClient.liveQuery`. */
 export class LiveQuery<O extends DescMessage> extends Live<QuerySnapshot<MessageShape<O>>> {
-  constructor(streams: Streams, method: DescMethodUnary<DescMessage, O>, input: MessageInitShape<DescMessage>, signal: AbortSignal | undefined) {
-    super(loadingQuery, signal, async (publish, options) => {
-      const query = { service: method.parent.typeName, method: method.name, request: toBinary(method.input, snapshot(method.input, input)) };
-      let latest: { event: QueryEvent; snapshot: QuerySnapshot<MessageShape<O>> } | undefined;
-      for await (const event of streams.follow(PushService.method.subscribeQuery, (heartbeatMs) => ({ ...query, heartbeatMs }), options)) {
-        if (event.heartbeat) {
-          continue;
-        }
+  constructor(
+    subscriptions: Subscriptions,
+    method: DescMethodUnary<DescMessage, O>,
+    input: MessageInitShape<DescMessage>,
+    signal: AbortSignal | undefined,
+  ) {
+    let request: Uint8Array | undefined;
+    let latest: { event: QueryEvent; snapshot: QuerySnapshot<MessageShape<O>> } | undefined;
+    super(subscriptions, loadingQuery, signal, {
+      follow(streams, begin, options) {
+        request ??= toBinary(method.input, snapshot(method.input, input)); // here, so that an invalid one fails the query
+        const query = { service: method.parent.typeName, method: method.name, request };
+        const attempt = (heartbeatMs: number) => {
+          begin();
+          return { ...query, heartbeatMs };
+        };
+        return streams.follow(PushService.method.subscribeQuery, attempt, options);
+      },
+      isHeartbeat: (event: QueryEvent) => event.heartbeat,
+      apply(event: QueryEvent) {
         // A reopened stream can start with the event that the last one ended with. The value then stays the same object.
         if (!latest || !equals(QueryEventSchema, latest.event, event)) {
           latest = { event, snapshot: toSnapshot(method.output, event) };
         }
-        publish(latest.snapshot);
-      }
+        return latest.snapshot;
+      },
     });
   }
 

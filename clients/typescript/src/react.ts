@@ -1,25 +1,15 @@
 import type { DescMessage, DescMethodUnary, MessageInitShape, MessageShape } from "@bufbuild/protobuf";
 import { useCallback, useEffect, useMemo, useRef, useSyncExternalStore } from "react";
 import type { EdgeClient } from "./client.js";
-import type { Row } from "./concern.js";
 import { type ConnectionSnapshot, idleConnection } from "./connection.js";
-import type { EdgeError } from "./errors.js";
-import { type ListSnapshot, type LiveListQuery, loadingList } from "./live-list.js";
+import { type InstanceSnapshot, loadingInstance } from "./live-instance.js";
+import { type ListSnapshot, type LiveList, type LiveListQuery, loadingList } from "./live-list.js";
 import { loadingQuery, type QuerySnapshot } from "./live-query.js";
-import { Live, type LiveState, type Status } from "./live.js";
+import type { Live, Status } from "./live.js";
 import { queryText } from "./query.js";
 import { snapshot as copy } from "./request.js";
 
-/** InstanceSnapshot is the state of a subscription to an instance at one time. It never changes. */
-export interface InstanceSnapshot<T> {
-  readonly state: LiveState;
-  /** The instance, or undefined if it has not been loaded, does not exist, or is not visible to the user. */
-  readonly row: Row<T> | undefined;
-  /** Why the subscription has failed, or why its latest attempt to connect has. */
-  readonly error?: EdgeError;
-}
-
-const loadingInstance: InstanceSnapshot<never> = { state: "loading", row: undefined };
+export type { InstanceSnapshot };
 
 /** useConnection returns whether the client is offline, and how many of its writes are waiting. */
 export function useConnection(edge: EdgeClient): ConnectionSnapshot {
@@ -32,13 +22,14 @@ export function useConnection(edge: EdgeClient): ConnectionSnapshot {
  * undefined, the list stays "loading" and nothing is requested.
  *
  * After a change of the limit or the order, the list is "loading", but keeps its rows until the new ones arrive. It
- * never has the rows of another filter. Components with equal queries share one subscription.
+ * never has the rows of another filter. Components with equal queries share one subscription, and the pages that
+ * `loadMore` has added to it.
  */
 export function useLiveList<Desc extends DescMessage>(
   edge: EdgeClient,
   schema: Desc,
   query: LiveListQuery<Desc> | undefined,
-): ListSnapshot<MessageShape<Desc>> {
+): ListSnapshot<MessageShape<Desc>> & Pick<LiveList<Desc>, "loadMore"> {
   const text = query && identify(schema, query);
   const limit = query?.limit || undefined;
   const id = text && JSON.stringify([schema.typeName, text, limit]);
@@ -51,7 +42,14 @@ export function useLiveList<Desc extends DescMessage>(
       shown.rows = snapshot.rows;
     }
   }, [snapshot, shown]);
-  return useMemo(() => (snapshot.state === "loading" ? { ...snapshot, rows: shown.rows.slice(0, limit) } : snapshot), [snapshot, shown, limit]);
+  const loadMore = useCallback(
+    async (count?: number) => (subscriptions.get(edge)?.get(id ?? "")?.live as LiveList<Desc> | undefined)?.loadMore(count),
+    [edge, id],
+  );
+  return useMemo(
+    () => ({ ...snapshot, rows: snapshot.state === "loading" ? shown.rows.slice(0, limit) : snapshot.rows, loadMore }),
+    [snapshot, shown, limit, loadMore],
+  );
 }
 
 /** identify returns the text of a query, or why it has none. An invalid query must fail its list, and not the render. */
@@ -107,18 +105,7 @@ export function useInstance<Desc extends DescMessage>(
   key: string | undefined,
 ): InstanceSnapshot<MessageShape<Desc>> {
   const id = key === undefined ? undefined : JSON.stringify([schema.typeName, key]);
-  return useSubscription<InstanceSnapshot<MessageShape<Desc>>>(edge, id, loadingInstance, () => liveInstance(edge, schema, key!));
-}
-
-function liveInstance<Desc extends DescMessage>(edge: EdgeClient, schema: Desc, key: string): Live<InstanceSnapshot<MessageShape<Desc>>> {
-  return new Live<InstanceSnapshot<MessageShape<Desc>>>(loadingInstance, undefined, async (publish, options) => {
-    let latest: InstanceSnapshot<MessageShape<Desc>> | undefined;
-    const onOpen = () => latest && publish(latest); // subscribe does not yield the same state again
-    for await (const row of edge.subscribe(schema, key, { ...options, onOpen })) {
-      latest = { state: "live", row };
-      publish(latest);
-    }
-  });
+  return useSubscription<InstanceSnapshot<MessageShape<Desc>>>(edge, id, loadingInstance, () => edge.liveInstance(schema, key!));
 }
 
 /** Shared is a subscription, with the number of components that use it. */

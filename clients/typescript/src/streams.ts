@@ -16,8 +16,6 @@ export interface FollowOptions {
   signal?: AbortSignal;
   /** Called when the stream has failed and is about to be reopened. */
   onRetry?: (error: EdgeError) => void;
-  /** Called each time that the stream has been opened and is working, even if it has nothing new to report. */
-  onOpen?: () => void;
 }
 
 /** Streams opens server streams, and reopens them after failures. */
@@ -94,10 +92,7 @@ export class Streams {
             announced = false;
             yield event;
             scope.signal.throwIfAborted();
-            if (!received) {
-              received = true;
-              notify(() => options.onOpen?.());
-            }
+            received = true;
             attempt.expireIn(silenceMs);
           }
           return;
@@ -132,7 +127,7 @@ export class Streams {
           needsUser = true;
         } else if (renewable && !refreshed) {
           refreshed = true;
-        } else if (!isTemporary(error)) {
+        } else if (!isTemporary(error) && error.reason !== "INTERNAL") { // a function that has panicked may work the next time
           throw error;
         }
         edges.reportRetry(error, edge);

@@ -8,6 +8,9 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
+// maxResumeBytes limits the keys and positions in a request. The edge sends the rows beyond them again.
+const maxResumeBytes = 256 << 10
+
 // List is a copy of a live list. The zero value is empty.
 type List struct {
 	// Rows is the result of the last whole update. An update replaces the slice, and modifies no row.
@@ -20,7 +23,13 @@ type List struct {
 func (l *List) Resume() map[string]string {
 	l.partial = nil
 	after := make(map[string]string, len(l.Rows))
-	for _, r := range l.Rows {
+	size := 0
+	for i, r := range l.Rows {
+		size += len(r.GetKey()) + len(r.GetPosition())
+		if size > maxResumeBytes {
+			l.Rows = l.Rows[:i]
+			break
+		}
 		after[r.GetKey()] = r.GetPosition()
 	}
 	return after
@@ -53,7 +62,7 @@ func (l *List) Apply(e *edgev1.ListEvent) (update *edgev1.ListEvent, _ error) {
 		rows = slices.Insert(rows, int(r.GetIndex()), r)
 	}
 	for i, r := range rows {
-		if index := uint32(i); r.GetIndex() != index { // a list has at most 1000 rows
+		if index := uint32(i); r.GetIndex() != index { // a list has at most 10,000 rows
 			rows[i] = &edgev1.ListRow{
 				Key: r.GetKey(), Index: index, Position: r.GetPosition(), Version: r.GetVersion(), Instance: r.GetInstance(),
 			}

@@ -3,7 +3,9 @@ package livelist
 import (
 	"context"
 	"fmt"
+	"maps"
 	"sync/atomic"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/consistentcut"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
@@ -27,6 +29,12 @@ type cutter struct {
 	collector *consistentcut.Collector
 	// last is the last cut that has been applied, and next is the one being collected. They are equal if there is none.
 	last, next cut
+	// applied has the position up to which the applied cuts include all changes of a partition.
+	applied map[storageapi.Partition]storageapi.AppliedOffset
+	// cutNumber is that of the last applied cut, and nextNumber that of next. Many reports leave them as they are.
+	cutNumber, nextNumber uint64
+	// held is the time since which changes have waited while cutNumber has stood still, or zero.
+	held time.Time
 }
 
 // newCutter returns a cutter that begins at the position of a database.
@@ -35,7 +43,11 @@ func newCutter(concern *rkcyv1.ConcernConfig, at storageapi.Position) (*cutter, 
 	if err != nil {
 		return nil, err
 	}
-	c := &cutter{concern, f, consistentcut.NewCollector(at, maxWaiting), cut(f.Next()), cut(f.Next())}
+	c := &cutter{
+		concern: concern, frontier: f, collector: consistentcut.NewCollector(at, maxWaiting), last: cut(f.Next()), next: cut(f.Next()),
+		applied: map[storageapi.Partition]storageapi.AppliedOffset{}, cutNumber: f.CutNumber(), nextNumber: f.CutNumber(),
+	}
+	maps.Copy(c.applied, at.Applied)
 	_, err = c.check() // the database may know of a later generation
 	return c, err
 }
@@ -54,6 +66,7 @@ func (c *cutter) addChange(r *logrecord.Record) error {
 // advance calls apply with each cut that has become complete, and the last change of each instance in it. It skips
 // to the latest report, so an overloaded edge skips states instead of falling behind.
 func (c *cutter) advance(apply func(cut, []*rkcyv1.Change) error) error {
+	defer c.noteHeld(c.cutNumber)
 	for {
 		missing, err := c.check()
 		if missing || err != nil {
@@ -64,13 +77,35 @@ func (c *cutter) advance(apply func(cut, []*rkcyv1.Change) error) error {
 				return err
 			}
 			c.last = c.next
+			c.cutNumber = c.nextNumber
 		}
 		if c.next == cut(c.frontier.Next()) {
 			return nil
 		}
 		c.next = cut(c.frontier.Next())
+		c.nextNumber = c.frontier.CutNumber()
 		c.collector.Begin(c.frontier)
 	}
+}
+
+// noteHeld updates held after a call of advance, which began at the given cut number.
+func (c *cutter) noteHeld(before uint64) {
+	switch waiting := c.next > c.last || c.collector.Bytes() > 0; {
+	case !waiting:
+		c.held = time.Time{}
+	case c.held.IsZero(), c.cutNumber > before: // a busy Concern always has changes that wait for the next cut
+		c.held = time.Now()
+	}
+}
+
+// includes reports whether the applied cuts have all changes up to the given sequence numbers.
+func (c *cutter) includes(numbers map[storageapi.Partition]uint64) bool {
+	for p, number := range numbers {
+		if c.applied[p].Number < number {
+			return false
+		}
+	}
+	return true
 }
 
 // check reports whether changes of the next cut have yet to arrive.
@@ -91,7 +126,8 @@ func (c *cutter) check() (missing bool, err error) {
 }
 
 func (c *cutter) finish() (changes []*rkcyv1.Change) {
-	batches, _ := c.collector.Finish()
+	batches, applied := c.collector.Finish()
+	maps.Copy(c.applied, applied)
 	for _, b := range batches {
 		for _, change := range b.Changes {
 			if change.GetKey() != "" { // internal records have no key

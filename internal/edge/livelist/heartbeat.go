@@ -2,16 +2,35 @@ package livelist
 
 import (
 	"context"
+	"math/rand/v2"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 )
 
-// Heartbeat keeps a quiet stream alive. While the stream's goroutine waits for changes, it calls Send each time that
+// StaleAfter is the time for which the edge must have been unable to refresh data before it tells the subscribers. See
+// docs/design/live-queries.md#stale-data.
+const StaleAfter = 4 * time.Second
+
+// Heartbeat keeps a quiet stream alive. While the stream's goroutine waits for changes, it calls Beat each time that
 // Due fires. The zero value sends nothing.
 type Heartbeat struct {
 	Due  <-chan time.Time
-	Send func() error
+	Send func(stale bool) error
+	// Stale reports whether the stream's data is stale. It may be nil.
+	Stale func() bool
+}
+
+// Beat sends a heartbeat.
+func (b Heartbeat) Beat() error { return b.Send(b.Stale != nil && b.Stale()) }
+
+// Overdue reports whether a wait that began at the given time makes data stale. The zero time means that there is no wait.
+func Overdue(since time.Time) bool { return !since.IsZero() && time.Since(since) >= StaleAfter }
+
+// MaxAge returns the time after which a list or a query is computed again, although the edge has seen no reason to. It is
+// random, so that those that have started together drift apart.
+func MaxAge() time.Duration {
+	return 3*time.Minute + rand.N(2*time.Minute) //nolint:gosec // jitter needs no secure randomness
 }
 
 // AwaitTurn is like turn.BeginUpdate, and sends heartbeats meanwhile. The wait can be long, and a client that took it for a
@@ -31,7 +50,7 @@ func (b Heartbeat) AwaitTurn(ctx context.Context, turn *budget.Turn) error {
 			granted = lineUp(ctx, turn, sending)
 		case <-b.Due:
 			sending <- struct{}{}
-			if err := b.Send(); err != nil {
+			if err := b.Beat(); err != nil {
 				cancel()
 				<-granted //nolint:errcheck // the failed send is the stream's error
 				turn.End()

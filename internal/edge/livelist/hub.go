@@ -44,6 +44,9 @@ type Config struct {
 	Database Database
 	// Storage returns the current settings and storage topic of a Concern.
 	Storage func(concern string) (*rkcyv1.ConcernConfig, string, error)
+	// Positions returns the sequence number up to which each partition of a Concern has the changes of all transactions
+	// that were acknowledged before the call.
+	Positions func(ctx context.Context, concern string) (map[storageapi.Partition]uint64, error)
 	// Rules decides what end users see.
 	Rules *access.Rules
 	// TailBytes limits the memory, per Concern, for changes that the database lacks. Default 64 MiB.
@@ -93,12 +96,12 @@ func (h *Hub) Subscribe(ctx context.Context, in *edgev1.SubscribeListRequest, be
 	if err := h.cfg.Rules.CheckOpen(caller, in.GetConcern()); err != nil {
 		return err
 	}
-	if n := in.GetLimit(); n > maxRows {
-		return txn.Errorf(errcode.InvalidArgument, "limit: %d exceeds the maximum of %d", n, maxRows).With(errdetail.Field, "limit")
+	if n := in.GetLimit(); n > maxLimit {
+		return txn.Errorf(errcode.InvalidArgument, "limit: %d exceeds the maximum of %d", n, maxLimit).With(errdetail.Field, "limit")
 	}
-	if n := len(in.GetAfter()); n > maxRows {
+	if n := len(in.GetAfter()); n > maxLimit {
 		return txn.Errorf(errcode.InvalidArgument, "after: it has %d positions, but a list has at most %d rows",
-			n, maxRows).With(errdetail.Field, "after")
+			n, maxLimit).With(errdetail.Field, "after")
 	}
 	err := h.stream(ctx, in, caller, beat, send)
 	if _, ours := errors.AsType[*txn.Error](err); !ours || !caller.EndUser {
@@ -125,12 +128,18 @@ func (h *Hub) stream(ctx context.Context, in *edgev1.SubscribeListRequest, calle
 	defer h.release(t)
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
+	if in.GetLinearizable() {
+		if err := t.awaitAcknowledged(ctx); err != nil {
+			return err
+		}
+	}
 	sub := &subscriber{account: budget.From(ctx), memory: admission.EmptyFrom(ctx), end: end}
 	w, s, err := t.open(ctx, sub, newWindow(selection, int(in.GetLimit()), rules, caller))
 	if err != nil {
 		return err
 	}
 	defer t.leave(w, sub)
+	beat.Stale = func() bool { return t.isStale(w) }
 	v := viewer{concern: concern, rules: rules, caller: caller, window: w, turn: sub.account.NewTurn(), logger: h.cfg.Logger}
 	update, err := v.resume(ctx, in.GetAfter(), s)
 	if err != nil {
@@ -151,7 +160,7 @@ func (h *Hub) stream(ctx context.Context, in *edgev1.SubscribeListRequest, calle
 			}
 			s = next
 		case <-beat.Due:
-			if err := beat.Send(); err != nil {
+			if err := beat.Beat(); err != nil {
 				return err
 			}
 		case <-ctx.Done():

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
@@ -77,9 +78,13 @@ func (x *index) set(w *window, entries []entry, bound pgtype.SortKey) {
 		byValue[t.value][w] = struct{}{}
 	}
 	for i, e := range entries {
-		// An unchanged row must keep its identity. It may belong elsewhere if someone has changed it with SQL since.
-		if known := x.byKey[e.key]; known != nil && w.includes(known.row) && w.Sorter.Compare(w.entryOf(known.row).sort, e.sort) == 0 {
-			entries[i].row = known.row
+		known := x.byKey[e.key]
+		switch {
+		case known == nil:
+		case known.row.version == e.version && proto.Equal(known.row.message, e.message):
+			entries[i].row = known.row // an unchanged row must keep its identity, or it would be sent again
+		default: // someone has changed it with SQL
+			known.row = e.row
 		}
 	}
 	x.clear(w)

@@ -505,7 +505,7 @@ func TestListIsLimitedByItsVisibleRows(t *testing.T) {
 			t.Fatalf("got %d large rows and the error %v", len(bob.list.Rows), err)
 		}
 		wantTooLarge(bob.first(4, "").subscribe(h))
-		wantCode(t, bob.first(1001, "").subscribe(h).failure(), errcode.InvalidArgument)
+		wantCode(t, bob.first(10_001, "").subscribe(h).failure(), errcode.InvalidArgument)
 	})
 }
 
@@ -556,7 +556,7 @@ func TestForgedPositionsRevealNothing(t *testing.T) {
 		c.subscribe(h).expect("[-hidden -missing own]")
 		w.put("hidden", nil)
 		c.expect("")
-		for i := range 1000 {
+		for i := range 10_001 {
 			c.list.Rows = append(c.list.Rows, &edgev1.ListRow{Key: fmt.Sprint(i)})
 		}
 		wantCode(t, c.subscribe(h).failure(), errcode.InvalidArgument)

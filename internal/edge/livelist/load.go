@@ -43,7 +43,10 @@ func (t *tracker) load(w *window) {
 		if err := t.fill(w); err != nil {
 			t.mu.Lock()
 			defer t.mu.Unlock()
-			t.endWindow(w, err)
+			w.loading = false
+			if !w.current { // a window that has only reached its maximum age can do without the database until next time
+				t.endWindow(w, err)
+			}
 		}
 	})
 }
@@ -188,6 +191,9 @@ func (t *tracker) settle(w *window) {
 		t.endWindow(w, errTooLarge())
 	// Without a bound, the window has all members, and the list is simply short.
 	case n < w.need && w.bound != nil:
+		if w.current {
+			w.short = time.Now()
+		}
 		w.current = false
 		t.load(w)
 	default:

@@ -288,15 +288,22 @@ func (t *tracker) await(ctx context.Context, want cut) error {
 	}
 }
 
-// catchUp waits until the tracker has applied every report that was in the log when the call began. It has then seen
-// everything that another edge has sent.
-func (t *tracker) catchUp(ctx context.Context) error {
+func (t *tracker) awaitStart(ctx context.Context) error {
 	select {
 	case <-t.started:
+		return nil
 	case <-t.ctx.Done():
 		return context.Cause(t.ctx)
 	case <-ctx.Done():
 		return context.Cause(ctx)
+	}
+}
+
+// catchUp waits until the tracker has applied every report that was in the log when the call began. It has then seen
+// everything that another edge has sent.
+func (t *tracker) catchUp(ctx context.Context) error {
+	if err := t.awaitStart(ctx); err != nil {
+		return err
 	}
 	end, err := t.lastReport.get(ctx, t.reports)
 	if err != nil {
@@ -342,6 +349,7 @@ func (t *tracker) join(sub *subscriber, fresh *window) (w *window, s *state, cur
 		w.ctx, w.cancel = context.WithCancel(t.ctx)
 		// The empty state is only something to wait on: open returns the one that replaces it.
 		w.replace(&state{})
+		w.expiry = time.AfterFunc(MaxAge(), func() { t.reload(fresh) })
 		t.load(w)
 	}
 	w.subscribers[sub] = struct{}{}
@@ -399,6 +407,7 @@ func (t *tracker) endWindow(w *window, err error) {
 	delete(t.windows, w.query)
 	t.index.remove(w)
 	w.reservation.Release()
+	w.expiry.Stop()
 	w.cancel()
 	w.replace(&state{err: err})
 }

@@ -93,7 +93,7 @@ func diff[T any](had map[string]T, rows []*row, same func(T, *row) bool) []*part
 			last.more, last, size = true, &part{}, 0
 			parts = append(parts, last)
 		}
-		last.rows, size = append(last.rows, placed{r, uint32(i)}), size+r.size // a list has at most maxRows rows
+		last.rows, size = append(last.rows, placed{r, uint32(i)}), size+r.size // a list has at most maxLimit rows
 	}
 	parts[0].removed = slices.Sorted(maps.Keys(had))
 	return parts

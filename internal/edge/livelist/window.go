@@ -23,8 +23,9 @@ import (
 )
 
 const (
-	// maxRows and maxBytes are the limits of one list.
+	// maxRows applies to a list without a limit, and maxLimit to one that grows by pages. maxBytes applies to both.
 	maxRows  = 1000
+	maxLimit = 10_000
 	maxBytes = 4 << 20
 	// entryBytes estimates the memory of an entry, apart from the encoded size of its row.
 	entryBytes = 400
@@ -81,6 +82,10 @@ type window struct {
 	bound   pgtype.SortKey
 	// current is true if state is as of the tracker's cut.
 	current bool
+	// short is the time since which the window has lacked the entries for a current state, or zero.
+	short time.Time
+	// expiry fires when the window reaches its maximum age.
+	expiry *time.Timer
 	// loading is true while a load is waiting or running.
 	loading bool
 }
@@ -190,6 +195,7 @@ func (w *window) publish() {
 		w.replace(&state{rows: rows})
 	}
 	w.current = true
+	w.short = time.Time{}
 }
 
 // replace sets the state, and wakes the subscribers.
@@ -206,8 +212,8 @@ func (w *window) replace(next *state) {
 
 func errTooLarge() error {
 	st := status.Newf(codes.ResourceExhausted,
-		"the list exceeds the limit of %d rows or %d MiB for a live list; use a lower limit or a narrower filter",
-		maxRows, maxBytes>>20)
+		"a live list can have %d MiB, and without a limit %d rows; use a lower limit or a narrower filter",
+		maxBytes>>20, maxRows)
 	if detailed, err := st.WithDetails(&errdetails.ErrorInfo{Reason: errreason.ListTooLarge, Domain: errreason.Domain}); err == nil {
 		st = detailed
 	}

@@ -111,7 +111,8 @@ func (w *world) edge(tailBytes int) *livelist.Hub {
 	feeds := changefeed.NewSet(w, slog.New(slog.DiscardHandler), func(*changefeed.Feed, []logrecord.Record) {})
 	w.t.Cleanup(feeds.Close)
 	h := livelist.New(livelist.Config{
-		Database: w, Rules: w.rules, TailBytes: tailBytes, Storage: func(concern string) (*rkcyv1.ConcernConfig, string, error) {
+		Database: w, Rules: w.rules, TailBytes: tailBytes, Positions: w.positions,
+		Storage: func(concern string) (*rkcyv1.ConcernConfig, string, error) {
 			w.mu.Lock()
 			defer w.mu.Unlock()
 			return topology.StorageOf(w.config, concern)
@@ -235,6 +236,16 @@ func (w *world) apply() {
 			}
 		}
 	})
+}
+
+func (w *world) positions(context.Context, string) (map[storageapi.Partition]uint64, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	numbers := map[storageapi.Partition]uint64{}
+	for p := range int32(partitions) {
+		numbers[storageapi.Partition{Concern: name, Generation: w.config.GetConcerns()[0].GetGeneration(), Partition: p}] = w.numbers[p]
+	}
+	return numbers, nil
 }
 
 func (w *world) Position(context.Context) (storageapi.Position, error) {
@@ -430,8 +441,8 @@ func (c *client) subscribe(h *livelist.Hub) *client {
 		who := auth.Principal{Kind: auth.KindJWT, Name: c.caller.Name, Tenant: c.caller.Tenant}
 		ctx = c.admission.NewContext(ctx, admission.CallerOf(who, ""))
 	}
-	beat := livelist.Heartbeat{Due: time.Tick(c.heartbeat), Send: func() error {
-		return c.receive(ctx, dispatch.Prepare(&edgev1.ListEvent{Heartbeat: true}))
+	beat := livelist.Heartbeat{Due: time.Tick(c.heartbeat), Send: func(stale bool) error {
+		return c.receive(ctx, dispatch.Prepare(&edgev1.ListEvent{Heartbeat: true, Stale: stale}))
 	}}
 	done := make(chan struct{})
 	c.cancel, c.err = func() { cancel(); <-done }, nil
@@ -470,7 +481,9 @@ func (c *client) receive(ctx context.Context, event *dispatch.Prepared) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	e, _ := event.Message().(*edgev1.ListEvent)
-	if e.GetHeartbeat() {
+	if e.GetStale() {
+		c.updates = append(c.updates, "stale")
+	} else if e.GetHeartbeat() {
 		c.updates = append(c.updates, "heartbeat")
 	}
 	c.events = append(c.events, event)

@@ -162,7 +162,7 @@ func (w *Watcher) Wait(ctx context.Context, beat livelist.Heartbeat) error {
 		case <-turn:
 			return nil
 		case <-beat.Due:
-			if err := beat.Send(); err != nil {
+			if err := beat.Beat(); err != nil {
 				return err
 			}
 		case <-ctx.Done():

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/logreader"
 )
@@ -23,7 +24,7 @@ type heartbeats struct {
 	probes sync.WaitGroup
 
 	mu      sync.Mutex
-	probing bool
+	probing time.Time // when the running probe began, or zero
 	probed  time.Time // when the last probe ended
 	cutOff  bool      // the last probe failed
 }
@@ -42,26 +43,36 @@ func (h *heartbeats) close() {
 	h.probes.Wait()
 }
 
-// start returns the heartbeat of a stream, whose send function must send one HEARTBEAT event. Other events do not
-// postpone a heartbeat, or its timing could reveal a change that the caller may not see.
-func (h *heartbeats) start(requestedMs uint32, send func() error) livelist.Heartbeat {
-	return livelist.Heartbeat{Due: time.Tick(defaults.Heartbeat(requestedMs)), Send: func() error {
-		if !h.logReachable() {
+// start returns the heartbeat of the stream with the context ctx, whose send function must send one HEARTBEAT event. Other
+// events do not postpone a heartbeat, or its timing could reveal a change that the caller may not see. The caller must call
+// stop.
+func (h *heartbeats) start(ctx context.Context, requestedMs uint32, send func(stale bool) error) (_ livelist.Heartbeat, stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	t := &throttle{account: budget.From(ctx)}
+	beat := livelist.Heartbeat{Due: time.Tick(defaults.Heartbeat(requestedMs)), Send: func(stale bool) error {
+		reachable, slow := h.logState()
+		if !reachable {
 			return nil
 		}
-		return send()
+		throttled := t.check(ctx)
+		return send(stale || slow || throttled)
 	}}
+	return beat, func() {
+		cancel()
+		t.trials.Wait()
+	}
 }
 
-// logReachable returns the result of the last probe, and starts another if that result is old. It does not block.
-func (h *heartbeats) logReachable() bool {
+// logState returns the result of the last probe, and whether the running one is overdue. It starts another if that result is
+// old, and does not block.
+func (h *heartbeats) logState() (reachable, slow bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if !h.probing && time.Since(h.probed) >= probeInterval && h.ctx.Err() == nil {
-		h.probing = true
+	if h.probing.IsZero() && time.Since(h.probed) >= probeInterval && h.ctx.Err() == nil {
+		h.probing = time.Now()
 		h.probes.Go(h.probe)
 	}
-	return !h.cutOff
+	return !h.cutOff, livelist.Overdue(h.probing)
 }
 
 func (h *heartbeats) probe() {
@@ -71,5 +82,5 @@ func (h *heartbeats) probe() {
 	_, err := h.log.End(ctx, partitions[:min(1, len(partitions))])
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.probing, h.probed, h.cutOff = false, time.Now(), err != nil
+	h.probing, h.probed, h.cutOff = time.Time{}, time.Now(), err != nil
 }

@@ -17,9 +17,10 @@ func (s *Service) SubscribeList(in *edgev1.SubscribeListRequest, out grpc.Server
 	if err != nil {
 		return err
 	}
-	beat := h.heartbeats.start(in.GetHeartbeatMs(), func() error {
-		return out.Send(&edgev1.ListEvent{Heartbeat: true})
+	beat, stop := h.heartbeats.start(out.Context(), in.GetHeartbeatMs(), func(stale bool) error {
+		return out.Send(&edgev1.ListEvent{Heartbeat: true, Stale: stale})
 	})
+	defer stop()
 	if err := s.cfg.Rules.CheckOpen(access.CallerFrom(out.Context()), in.GetConcern()); err != nil {
 		return err
 	}

@@ -26,7 +26,10 @@ func (s *Service) SubscribeQuery(in *edgev1.SubscribeQueryRequest, out grpc.Serv
 		return err
 	}
 	defer query.Close()
-	beat := h.heartbeats.start(in.GetHeartbeatMs(), func() error { return out.Send(&edgev1.QueryEvent{Heartbeat: true}) })
+	beat, stop := h.heartbeats.start(out.Context(), in.GetHeartbeatMs(), func(stale bool) error {
+		return out.Send(&edgev1.QueryEvent{Heartbeat: true, Stale: stale})
+	})
+	defer stop()
 	err = s.follow(out, h, beat, func(ctx context.Context, resolve access.Resolver, run dispatch.QueryRunner) (proto.Message, error) {
 		return query.Call(ctx, resolve, run)
 	})

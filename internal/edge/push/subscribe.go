@@ -26,9 +26,10 @@ func (s *Service) Subscribe(in *edgev1.SubscribeRequest, out grpc.ServerStreamin
 	if err := s.checkSubscription(access.CallerFrom(out.Context()), in); err != nil {
 		return err
 	}
-	beat := h.heartbeats.start(in.GetHeartbeatMs(), func() error {
-		return out.Send(&edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_HEARTBEAT})
+	beat, stop := h.heartbeats.start(out.Context(), in.GetHeartbeatMs(), func(stale bool) error {
+		return out.Send(&edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_HEARTBEAT, Stale: stale})
 	})
+	defer stop()
 	return s.follow(out, h, beat, func(ctx context.Context, resolve access.Resolver, run dispatch.QueryRunner) (proto.Message, error) {
 		state, err := s.read(ctx, in, run)
 		if err != nil {

@@ -180,7 +180,7 @@ func (f *Database) Await(ctx context.Context, name string, after []string) error
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	want, err := c.positions.do(ctx, func(ctx context.Context) (positions, error) { return f.positions(ctx, name) })
+	want, err := f.Positions(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -189,6 +189,12 @@ func (f *Database) Await(ctx context.Context, name string, after []string) error
 	}
 	c.remember(after)
 	return nil
+}
+
+// Positions returns the sequence number up to which each partition of a Concern has the changes of all transactions that
+// were acknowledged before the call. Concurrent callers share the result, and must not modify it.
+func (f *Database) Positions(ctx context.Context, name string) (map[storageapi.Partition]uint64, error) {
+	return f.concern(name).positions.do(ctx, func(ctx context.Context) (positions, error) { return f.positions(ctx, name) })
 }
 
 // reach waits until the database has applied a Concern's changes up to the given positions.

@@ -82,7 +82,7 @@ const (
 	InstanceEvent_CURRENT InstanceEvent_Kind = 1
 	// The latest state. A client that falls behind skips those in between.
 	InstanceEvent_CHANGED InstanceEvent_Kind = 2
-	// The stream is alive. No other field is set.
+	// The stream is alive. No other field but stale is set.
 	InstanceEvent_HEARTBEAT InstanceEvent_Kind = 4
 )
 
@@ -210,7 +210,8 @@ func (x *SubscribeQueryRequest) GetHeartbeatMs() uint32 {
 	return 0
 }
 
-// QueryEvent is an outcome of a live query, or a heartbeat. Exactly one field is set.
+// QueryEvent is an outcome of a live query, or a heartbeat. Exactly one of the first three
+// fields is set.
 type QueryEvent struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The method's response, without what the caller may not see.
@@ -219,7 +220,9 @@ type QueryEvent struct {
 	// change can turn the error into a response.
 	Error *status.Status `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
 	// The stream is alive.
-	Heartbeat     bool `protobuf:"varint,3,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"`
+	Heartbeat bool `protobuf:"varint,3,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"`
+	// In a heartbeat: the last outcome may be out of date.
+	Stale         bool `protobuf:"varint,4,opt,name=stale,proto3" json:"stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -271,6 +274,13 @@ func (x *QueryEvent) GetError() *status.Status {
 func (x *QueryEvent) GetHeartbeat() bool {
 	if x != nil {
 		return x.Heartbeat
+	}
+	return false
+}
+
+func (x *QueryEvent) GetStale() bool {
+	if x != nil {
+		return x.Stale
 	}
 	return false
 }
@@ -349,8 +359,10 @@ type InstanceEvent struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  InstanceEvent_Kind     `protobuf:"varint,1,opt,name=kind,proto3,enum=rkcy.edge.v1.InstanceEvent_Kind" json:"kind,omitempty"`
 	// 0 if the instance does not exist, or the caller may not see it.
-	Version       uint64     `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	Instance      *anypb.Any `protobuf:"bytes,4,opt,name=instance,proto3" json:"instance,omitempty"`
+	Version  uint64     `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	Instance *anypb.Any `protobuf:"bytes,4,opt,name=instance,proto3" json:"instance,omitempty"`
+	// In a heartbeat: the last state may be out of date.
+	Stale         bool `protobuf:"varint,5,opt,name=stale,proto3" json:"stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -406,6 +418,13 @@ func (x *InstanceEvent) GetInstance() *anypb.Any {
 	return nil
 }
 
+func (x *InstanceEvent) GetStale() bool {
+	if x != nil {
+		return x.Stale
+	}
+	return false
+}
+
 type SubscribeListRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
@@ -415,15 +434,17 @@ type SubscribeListRequest struct {
 	// A sort order as in ListRequest, such as: score desc. Ties are ordered by key, which is also the
 	// default order.
 	OrderBy string `protobuf:"bytes,3,opt,name=order_by,json=orderBy,proto3" json:"order_by,omitempty"`
-	// The list has only this many of the first instances, at most 1000. If it is 0, the list has all.
-	// A list that has, or grows to, more than 1000 rows or 4 MiB fails with RESOURCE_EXHAUSTED and the
-	// reason LIST_TOO_LARGE.
+	// The list has only this many of the first instances, at most 10,000. If it is 0, the list has all,
+	// but at most 1000. A list that exceeds that or 4 MiB fails with RESOURCE_EXHAUSTED and the reason
+	// LIST_TOO_LARGE. To add a page to a list, resume it with a higher limit.
 	Limit uint32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
 	// To resume a list: the position of each row that the client has, by key. The first update then
 	// applies to those rows. Positions are valid at every edge, and do not expire.
 	After map[string]string `protobuf:"bytes,5,rep,name=after,proto3" json:"after,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The interval between heartbeats, limited to the range 250 to 15,000. Default 15,000.
-	HeartbeatMs   uint32 `protobuf:"varint,6,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
+	HeartbeatMs uint32 `protobuf:"varint,6,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
+	// The first update waits until it reflects every transaction that was acknowledged before the request.
+	Linearizable  bool `protobuf:"varint,7,opt,name=linearizable,proto3" json:"linearizable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -500,6 +521,13 @@ func (x *SubscribeListRequest) GetHeartbeatMs() uint32 {
 	return 0
 }
 
+func (x *SubscribeListRequest) GetLinearizable() bool {
+	if x != nil {
+		return x.Linearizable
+	}
+	return false
+}
+
 // ListEvent is an update of a live list, a part of one, or a heartbeat. To apply an update, first
 // delete the rows whose keys it has in removed or in rows. Then insert each of its rows at its index.
 //
@@ -515,8 +543,10 @@ type ListEvent struct {
 	// The update is large, and continues in the next event. Concatenate its events, and discard them
 	// if the stream ends before the last.
 	More bool `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`
-	// The stream is alive. The event is not an update, and no other field is set.
-	Heartbeat     bool `protobuf:"varint,4,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"`
+	// The stream is alive. The event is not an update, and no other field but stale is set.
+	Heartbeat bool `protobuf:"varint,4,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"`
+	// In a heartbeat: the rows may be out of date.
+	Stale         bool `protobuf:"varint,5,opt,name=stale,proto3" json:"stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -575,6 +605,13 @@ func (x *ListEvent) GetMore() bool {
 func (x *ListEvent) GetHeartbeat() bool {
 	if x != nil {
 		return x.Heartbeat
+	}
+	return false
+}
+
+func (x *ListEvent) GetStale() bool {
+	if x != nil {
+		return x.Stale
 	}
 	return false
 }
@@ -671,12 +708,13 @@ const file_rkcy_edge_v1_push_proto_rawDesc = "" +
 	"\x06method\x18\x02 \x01(\tR\x06method\x12\x18\n" +
 	"\arequest\x18\x03 \x01(\fR\arequest\x12\x12\n" +
 	"\x04json\x18\x04 \x01(\tR\x04json\x12!\n" +
-	"\fheartbeat_ms\x18\x05 \x01(\rR\vheartbeatMs\"\x86\x01\n" +
+	"\fheartbeat_ms\x18\x05 \x01(\rR\vheartbeatMs\"\x9c\x01\n" +
 	"\n" +
 	"QueryEvent\x120\n" +
 	"\bresponse\x18\x01 \x01(\v2\x14.google.protobuf.AnyR\bresponse\x12(\n" +
 	"\x05error\x18\x02 \x01(\v2\x12.google.rpc.StatusR\x05error\x12\x1c\n" +
-	"\theartbeat\x18\x03 \x01(\bR\theartbeat\"\xc6\x01\n" +
+	"\theartbeat\x18\x03 \x01(\bR\theartbeat\x12\x14\n" +
+	"\x05stale\x18\x04 \x01(\bR\x05stale\"\xc6\x01\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12@\n" +
@@ -684,32 +722,35 @@ const file_rkcy_edge_v1_push_proto_rawDesc = "" +
 	"\fheartbeat_ms\x18\x05 \x01(\rR\vheartbeatMs\"!\n" +
 	"\aContent\x12\t\n" +
 	"\x05STATE\x10\x00\x12\v\n" +
-	"\aVERSION\x10\x01\"\xd8\x01\n" +
+	"\aVERSION\x10\x01\"\xee\x01\n" +
 	"\rInstanceEvent\x124\n" +
 	"\x04kind\x18\x01 \x01(\x0e2 .rkcy.edge.v1.InstanceEvent.KindR\x04kind\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\x04R\aversion\x120\n" +
-	"\binstance\x18\x04 \x01(\v2\x14.google.protobuf.AnyR\binstance\"E\n" +
+	"\binstance\x18\x04 \x01(\v2\x14.google.protobuf.AnyR\binstance\x12\x14\n" +
+	"\x05stale\x18\x05 \x01(\bR\x05stale\"E\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\v\n" +
 	"\aCURRENT\x10\x01\x12\v\n" +
 	"\aCHANGED\x10\x02\x12\r\n" +
-	"\tHEARTBEAT\x10\x04\"\x9b\x02\n" +
+	"\tHEARTBEAT\x10\x04\"\xbf\x02\n" +
 	"\x14SubscribeListRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x16\n" +
 	"\x06filter\x18\x02 \x01(\tR\x06filter\x12\x19\n" +
 	"\border_by\x18\x03 \x01(\tR\aorderBy\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12C\n" +
 	"\x05after\x18\x05 \x03(\v2-.rkcy.edge.v1.SubscribeListRequest.AfterEntryR\x05after\x12!\n" +
-	"\fheartbeat_ms\x18\x06 \x01(\rR\vheartbeatMs\x1a8\n" +
+	"\fheartbeat_ms\x18\x06 \x01(\rR\vheartbeatMs\x12\"\n" +
+	"\flinearizable\x18\a \x01(\bR\flinearizable\x1a8\n" +
 	"\n" +
 	"AfterEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x82\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x98\x01\n" +
 	"\tListEvent\x12\x18\n" +
 	"\aremoved\x18\x01 \x03(\tR\aremoved\x12)\n" +
 	"\x04rows\x18\x02 \x03(\v2\x15.rkcy.edge.v1.ListRowR\x04rows\x12\x12\n" +
 	"\x04more\x18\x03 \x01(\bR\x04more\x12\x1c\n" +
-	"\theartbeat\x18\x04 \x01(\bR\theartbeat\"\x99\x01\n" +
+	"\theartbeat\x18\x04 \x01(\bR\theartbeat\x12\x14\n" +
+	"\x05stale\x18\x05 \x01(\bR\x05stale\"\x99\x01\n" +
 	"\aListRow\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\rR\x05index\x12\x1a\n" +

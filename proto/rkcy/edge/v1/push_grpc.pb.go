@@ -35,6 +35,11 @@ const (
 //
 // Once a stream has started, it carries a heartbeat every 15 s, so that proxies keep it open
 // and a client can tell a quiet stream from a dead one. An edge that cannot reach Kafka sends none.
+// A heartbeat also says whether the data is stale, which means that the edge has been unable to refresh
+// it for several seconds. The stream continues, and a later heartbeat says when it has recovered.
+//
+// The first event of a query, an instance or a linearizable list reflects every transaction that was
+// acknowledged before the request. To wait for its own writes, a client therefore subscribes again.
 type PushServiceClient interface {
 	// Streams the response of a generated method that only reads, and then each different response that
 	// a change causes. The method's own options decide who may subscribe. A client that falls behind
@@ -122,6 +127,11 @@ type PushService_SubscribeListClient = grpc.ServerStreamingClient[ListEvent]
 //
 // Once a stream has started, it carries a heartbeat every 15 s, so that proxies keep it open
 // and a client can tell a quiet stream from a dead one. An edge that cannot reach Kafka sends none.
+// A heartbeat also says whether the data is stale, which means that the edge has been unable to refresh
+// it for several seconds. The stream continues, and a later heartbeat says when it has recovered.
+//
+// The first event of a query, an instance or a linearizable list reflects every transaction that was
+// acknowledged before the request. To wait for its own writes, a client therefore subscribes again.
 type PushServiceServer interface {
 	// Streams the response of a generated method that only reads, and then each different response that
 	// a change causes. The method's own options decide who may subscribe. A client that falls behind
