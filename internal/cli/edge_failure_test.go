@@ -61,12 +61,12 @@ func (g *game) tells(ids []string) {
 }
 
 // has checks that reading c1 through the edge returns the expected amount of gold.
-func (g *game) has(want int64, consistency edgev1.Consistency, after ...string) {
+func (g *game) has(want int64) {
 	g.t.Helper()
 	ctx, cancel := context.WithTimeout(g.t.Context(), patience)
 	defer cancel()
 	out, err := edgev1.NewReadServiceClient(g.conn()).Read(ctx, &edgev1.ReadRequest{
-		Concern: "character", Keys: []string{"c1"}, Consistency: consistency, After: after,
+		Concern: "character", Keys: []string{"c1"},
 	})
 	c := &rpgv1.Character{}
 	if err == nil && out.GetResults()[0].GetError() != nil {
@@ -112,14 +112,13 @@ func TestOutcomesSurviveEdgeFailures(t *testing.T) {
 		every = append(every, ids...)
 		return ids
 	}
-	const session, eventual = edgev1.Consistency_CONSISTENCY_SESSION, edgev1.Consistency_CONSISTENCY_EVENTUAL
 
 	// Kill an edge with transactions in flight. Both the other edge and the restarted one must
 	// report their outcomes.
 	ids := submit(one)
 	_ = one.cmd.Process.Kill()
 	two.tells(ids)
-	two.has(gold, session, ids...)
+	two.has(gold)
 	one.exit()
 	one = edge()
 	one.tells(ids)
@@ -128,25 +127,25 @@ func TestOutcomesSurviveEdgeFailures(t *testing.T) {
 	ids = submit(one)
 	one.signal(syscall.SIGSTOP)
 	two.tells(ids)
-	two.has(gold, session, ids...)
+	two.has(gold)
 	one.signal(syscall.SIGCONT)
 	one.tells(ids)
 
 	// An edge without gossip also reports every outcome.
 	alone := edge("--no-gossip")
 	alone.tells(every)
-	alone.has(gold, session, ids...)
+	alone.has(gold)
 
 	// Freeze an owner. Another processor takes over, and the edge finds it.
 	start(t, "run", "--role", "process", "-f", s.file).awaitReady()
 	all.signal(syscall.SIGSTOP)
 	ids = submit(one)
 	two.tells(ids)
-	two.has(gold, session, ids...)
-	one.has(gold, eventual)
+	two.has(gold)
+	one.has(gold)
 	two.tells(every)
 	all.signal(syscall.SIGCONT)
-	two.has(gold, session, ids...)
+	two.has(gold)
 }
 
 func (g *game) signal(s syscall.Signal) {

@@ -229,7 +229,6 @@ func TestSecuredEdge(t *testing.T) {
 	ask(3, []string{"role submitter", "ROLE_REQUIRED", "key:the-viewer"}, with("viewer", create...)...)
 	ask(0, []string{"anna"}, with("submitter", create...)...)
 	ask(0, []string{"anna"}, with("viewer", "edge", "read", "player", "id=p1")...)
-	ask(0, []string{"anna"}, with("viewer", "edge", "read", "player", "id=p1", "--consistency", "eventual")...)
 	ask(3, []string{"role operator"}, with("submitter", "txn", "cancel", "019ab000-0000-7000-8000-000000000000")...)
 
 	// The same settings work from the environment.

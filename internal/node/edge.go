@@ -78,6 +78,7 @@ func (e *edgeRole) open() (err error) {
 	}
 	e.gateway = e.server.Gateway()
 	e.gateway.SetMembers(e.reads.Members())
+	e.gateway.SetLeasedReader(e.reads.ReadLeased)
 	e.gateway.SetAuditor(e.api.auditReveal)
 	return nil
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
@@ -23,7 +22,7 @@ func (e *edgeRole) newReads() *reads.Service {
 		}
 	}
 	return reads.New(reads.Config{
-		Types: types, Rules: e.rules, MaxKeys: processor.MaxReadKeys, MaxAfter: cache.MaxSession,
+		Types: types, Rules: e.rules, MaxKeys: processor.MaxReadKeys, TransactionsOnly: !e.cfg.Platform.GetEdge().GetLeasedReads(),
 		Runner: &e.runner, Peers: e.peers, Database: listDatabase{e.database, e.rules}, Logger: e.cfg.Logger,
 		Local: func(ctx context.Context, r tunnel.Read) ([]tunnel.Answer, error) {
 			if p := e.processors.current.Load(); p == nil || !p.Serves(r.Concern) {

@@ -11,6 +11,7 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
@@ -23,22 +24,20 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Read is a request for committed instances that bypasses the log.
+// Read is a request for committed instances that bypasses the log. Each result reflects every transaction whose outcome
+// any client had seen when the read began. See docs/design/reads.md#direct-reads.
 type Read struct {
 	// Concern is the name of the Concern to read from.
 	Concern string
 	// Keys lists 1 to MaxReadKeys instance keys.
 	Keys []string
-	// If Session is true, the result reflects the transactions listed in After, and every
-	// single-visit transaction whose outcome any client has seen. Otherwise it may miss the changes
-	// of the batch that is being committed.
-	Session bool
-	// After lists the most recent transactions, at most cache.MaxSession, whose outcome the caller
-	// has seen and whose effects the read must reflect. A list of the maximum length is assumed to
-	// be truncated. If an unlisted transaction is then about to change the instance, the read can
-	// fail with errdetail.NotOwner, and the caller must read through the log instead.
-	After []txn.ID
+	// CachedOnly refuses the keys that would need a query.
+	CachedOnly bool
 }
+
+// writeWait is the time for which a Read waits for locks and commits. After that, its keys are better off in a transaction,
+// which waits in the engine's bounded queues, and does not make another edge take this node for frozen.
+const writeWait = 500 * time.Millisecond
 
 // MaxReadKeys is the maximum number of keys in a Read.
 const MaxReadKeys = 1000
@@ -91,23 +90,21 @@ func (m *viewSet) close(tps ...logrecord.TopicPartition) {
 }
 
 // Read returns committed instances in the order of r.Keys. The returned error concerns the whole
-// request; an error for a single key is in its Found. A key in a partition that the processor does
-// not own fails with errcode.Unavailable and errdetail.NotOwner. ctx bounds any wait.
+// request; an error for a single key is in its Found. A key that the processor cannot serve now, for
+// example because it does not own the partition, fails with errcode.Unavailable and errdetail.NotOwner. ctx bounds any wait.
 //
 // Read is safe for concurrent use and does not run on a worker's goroutine.
 func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 	switch {
 	case len(r.Keys) == 0 || len(r.Keys) > MaxReadKeys:
 		return nil, txn.Errorf(errcode.InvalidArgument, "the read has %d keys; it must have 1 to %d", len(r.Keys), MaxReadKeys)
-	case len(r.After) > cache.MaxSession:
-		return nil, txn.Errorf(errcode.InvalidArgument, "the read lists %d transactions to wait for; at most %d are allowed",
-			len(r.After), cache.MaxSession)
 	case !p.Serves(r.Concern):
 		return nil, txn.Errorf(errcode.Unimplemented, "this processor does not serve Concern %q", r.Concern)
 	}
 	found := make([]Found, len(r.Keys))
 	var misses []miss
 	counted := false
+	waitEnd := time.Now().Add(writeWait)
 	for i, key := range r.Keys {
 		if err := txnlimit.CheckKey(key); err != nil { // a bad key fails alone, so that the others are still read
 			found[i].Err = txn.Errorf(errcode.InvalidArgument, "%w", err)
@@ -126,7 +123,7 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 			counted = true
 			at.view.CountUse()
 		}
-		lookup, err := at.await(ctx, key, r)
+		lookup, err := at.await(ctx, r.Concern, key, waitEnd)
 		switch {
 		case err != nil:
 			found[i].Err = err
@@ -137,6 +134,8 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 		case lookup.Absent: // the filter proves it, which saves the query
 			p.readHits.Add(1)
 			found[i] = at.result(ctx, r.Concern, key, &rkcyv1.Instance{})
+		case r.CachedOnly:
+			found[i].Err = errNeedsTransaction(r.Concern, key, "is not cached")
 		default:
 			misses = append(misses, miss{index: i, key: key, source: at, version: lookup.Version})
 		}
@@ -162,33 +161,24 @@ func (p *Processor) Serves(concern string) bool {
 	return slices.ContainsFunc(p.cfg.Concerns, func(s Served) bool { return s.Definition.Name == concern && s.Placeholder == nil })
 }
 
-// await looks up key, blocking until the view includes all writes that r must see.
-func (s *servedView) await(ctx context.Context, key string, r Read) (cache.Result, error) {
+// await looks up key, blocking until the view includes all writes that a client may have seen before the call.
+func (s *servedView) await(ctx context.Context, concern, key string, waitEnd time.Time) (cache.Result, error) {
+	var barrier cache.Barrier
 	for {
-		lookup := s.view.Lookup(key, r.Session, r.After)
+		lookup := s.view.Read(key, &barrier)
 		if lookup.Closed {
-			return lookup, errNotOwner(r.Concern, key)
-		}
-		if lookup.Uncertain {
-			// The edge handles NotOwner by reading through the log, which is ordered after any marker.
-			return lookup, txn.Errorf(errcode.Unavailable,
-				"%s %q is locked by a transaction that may belong to this session, so its cached value may be stale; "+
-					"read it through the log",
-				r.Concern, key).
-				With(errdetail.NotOwner, "true")
+			return lookup, errNotOwner(concern, key)
 		}
 		if lookup.Wait == nil {
 			return lookup, nil
 		}
 		select {
 		case <-lookup.Wait: // something has been committed, though not necessarily what we wait for
+			continue
 		case <-ctx.Done():
-			code := errcode.DeadlineExceeded
-			if errors.Is(ctx.Err(), context.Canceled) {
-				code = errcode.Cancelled
-			}
-			return lookup, txn.Errorf(code, "%s %q: a write of this session was not applied in time; retry the read", r.Concern, key)
+		case <-time.After(time.Until(waitEnd)):
 		}
+		return lookup, errNeedsTransaction(concern, key, "is being changed")
 	}
 }
 
@@ -202,7 +192,7 @@ func (s *servedView) result(ctx context.Context, concern, key string, value *rkc
 		if s.view.Closed() { // must be checked after the lease
 			return Found{Err: errNotOwner(concern, key)}
 		}
-		if covered {
+		if covered || failpoint.Off(failpoint.LeaseCheck) {
 			return Found{Instance: value}
 		}
 		select {
@@ -308,6 +298,11 @@ func (p *Processor) loadMisses(ctx context.Context, concern string, misses []mis
 func errNotOwner(concern, key string) *txn.Error {
 	return txn.Errorf(errcode.Unavailable, "this processor does not currently own %s %q; send the read to its owner",
 		concern, key).With(errdetail.NotOwner, "true")
+}
+
+// errNeedsTransaction has the detail NotOwner, on which edges fall back to a transaction.
+func errNeedsTransaction(concern, key, reason string) *txn.Error {
+	return txn.Errorf(errcode.Unavailable, "%s %q %s; read it in a transaction", concern, key, reason).With(errdetail.NotOwner, "true")
 }
 
 // serveDirect opens a partition that the worker has just taken over to direct reads and direct submissions.

@@ -43,19 +43,17 @@ func BenchmarkDirectRead(b *testing.B) {
 	}
 	p.views.open(logrecord.TopicPartition{Topic: topic, Partition: n}, &servedView{view: m.View(), worker: w})
 	for _, size := range []int{1, 100} {
-		for _, session := range []bool{false, true} {
-			b.Run(fmt.Sprintf("keys=%d/session=%t", size, session), func(b *testing.B) {
-				b.ReportAllocs()
-				b.RunParallel(func(pb *testing.PB) {
-					for pb.Next() {
-						found, err := p.Read(b.Context(), Read{Concern: "list", Keys: keys[:size], Session: session})
-						if err != nil || found[0].Err != nil {
-							b.Error("the read failed")
-							return
-						}
+		b.Run(fmt.Sprintf("keys=%d", size), func(b *testing.B) {
+			b.ReportAllocs()
+			b.RunParallel(func(pb *testing.PB) {
+				for pb.Next() {
+					found, err := p.Read(b.Context(), Read{Concern: "list", Keys: keys[:size]})
+					if err != nil || found[0].Err != nil {
+						b.Error("the read failed")
+						return
 					}
-				})
+				}
 			})
-		}
+		})
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -59,13 +60,10 @@ func TestDirectReadsSeeOwnWrites(t *testing.T) {
 	const keys = 8
 	for k := range keys {
 		key := fmt.Sprint("instance-", k)
-		res, err := r.client.Run(ctx, listStep(txn.CommandCreate, key).Step)
-		if err != nil {
+		if _, err := r.client.Run(ctx, listStep(txn.CommandCreate, key).Step); err != nil {
 			t.Fatal(err)
 		}
-		if _, version, err := readAny(ctx, ps, Read{
-			Concern: "list", Keys: []string{key}, Session: true, After: []txn.ID{res.ID},
-		}); err != nil || version != 1 {
+		if _, version, err := readAny(ctx, ps, Read{Concern: "list", Keys: []string{key}}); err != nil || version != 1 {
 			t.Fatalf("%s after its create: version %d, %v", key, version, err)
 		}
 	}
@@ -83,7 +81,7 @@ func TestDirectReadsSeeOwnWrites(t *testing.T) {
 					return err
 				}
 				for _, key := range written {
-					l, _, err := readAny(ctx, ps, Read{Concern: "list", Keys: []string{key}, Session: true, After: []txn.ID{res.ID}})
+					l, _, err := readAny(ctx, ps, Read{Concern: "list", Keys: []string{key}})
 					if err != nil {
 						return err
 					}
@@ -114,9 +112,8 @@ func TestDirectReadErrors(t *testing.T) {
 		}
 	}
 	for name, read := range map[string]Read{
-		"no key":         {Concern: "list"},
-		"too many keys":  {Concern: "list", Keys: make([]string, MaxReadKeys+1)},
-		"a long session": {Concern: "list", Keys: []string{"k"}, After: make([]txn.ID, cache.MaxSession+1)},
+		"no key":        {Concern: "list"},
+		"too many keys": {Concern: "list", Keys: make([]string, MaxReadKeys+1)},
 	} {
 		if _, err := p.Read(ctx, read); txn.CodeOf(err) != errcode.InvalidArgument {
 			t.Errorf("%s: %v", name, err)
@@ -129,26 +126,19 @@ func TestDirectReadErrors(t *testing.T) {
 	if err != nil || found[0].Err != nil || txn.CodeOf(found[1].Err) != errcode.InvalidArgument {
 		t.Errorf("%v, %v", found, err)
 	}
-	// A session read waits for a transaction that has locked the instance, until the caller's
-	// context ends.
+	// An instance that stays locked has to be read in a transaction, and so has one that is not cached.
 	tp := logrecord.TopicPartition{Topic: r.prefix + ".list.process"}
 	locked := cache.NewTable(tp)
 	p.views.open(tp, &servedView{view: locked.View(), worker: p.views.get(tp).worker})
 	id := txn.NewID()
 	locked.AddIntent("nobody", id)
-	gone, leave := context.WithCancel(ctx)
-	leave()
-	found, err = p.Read(gone, Read{Concern: "list", Keys: []string{"nobody"}, Session: true, After: []txn.ID{id}})
-	if err != nil || txn.CodeOf(found[0].Err) != errcode.Cancelled {
-		t.Errorf("read of a locked instance: %v, %v", found, err)
+	found, err = p.Read(ctx, Read{Concern: "list", Keys: []string{"nobody", "cold"}, CachedOnly: true})
+	if err != nil {
+		t.Fatal(err)
 	}
-	// A session with the maximum number of ids may omit transactions, so a locked instance must be
-	// read through the log.
-	for n, rejected := range map[int]bool{cache.MaxSession - 1: false, cache.MaxSession: true} {
-		found, err = p.Read(ctx, Read{Concern: "list", Keys: []string{"nobody", "free"}, Session: true, After: make([]txn.ID, n)})
-		if err != nil || found[1].Err != nil || (found[0].Err != nil) != rejected ||
-			rejected && txn.AsError(found[0].Err).Details[errdetail.NotOwner] != "true" {
-			t.Errorf("instance locked by another transaction, session of %d: %v, %v", n, found, err)
+	for i, reason := range []string{"is being changed", "is not cached"} {
+		if e := txn.AsError(found[i].Err); e == nil || e.Details[errdetail.NotOwner] != "true" || !strings.Contains(e.Message, reason) {
+			t.Errorf("an instance that %s: %v", reason, found[i])
 		}
 	}
 	locked.RemoveIntent("nobody", id)
@@ -187,6 +177,12 @@ func TestDirectReadNeedsALease(t *testing.T) {
 	w.member.lease.renew(w.member.lease.currentAssignment(), time.Now().Add(-time.Millisecond))
 	if !rejected() {
 		t.Error("read succeeded after the lease expired")
+	}
+	// The machine was suspended, which only the wall clock has noticed.
+	w.member.lease.renew(w.member.lease.currentAssignment(), time.Now().Add(time.Minute))
+	w.member.lease.wallUntil = w.member.lease.wallUntil.Add(-time.Hour)
+	if !rejected() {
+		t.Error("read succeeded after the lease expired by the wall clock")
 	}
 	// The reader looked the value up, and was then frozen until a later assignment.
 	w.member.lease.renew(w.member.lease.currentAssignment(), time.Now().Add(time.Hour))

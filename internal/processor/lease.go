@@ -38,7 +38,10 @@ type lease struct {
 	// number that was current when it was requested, and is ignored if the number has changed since.
 	assignment uint64
 	until      time.Time // expiry, with a monotonic clock reading
-	used       time.Time // the argument of the last call of covers
+	// wallUntil is the same without that reading. The monotonic clock stands still while a machine is suspended, but the
+	// wall clock usually catches up.
+	wallUntil time.Time
+	used      time.Time // the argument of the last call of covers
 	// waitEnd is when reads stop waiting for a renewal. It is zero until one finds the lease expired.
 	waitEnd time.Time
 	// attempted is closed and replaced by each call of renew.
@@ -60,13 +63,17 @@ func (l *lease) renew(assignment uint64, until time.Time) {
 	// A renewal that was in flight during a revocation must not revive the lease that the revocation has ended.
 	if l.assignment == assignment && until.After(l.until) {
 		l.until = until
+		l.wallUntil = until.Round(0)
 	}
-	if time.Now().Before(l.until) {
+	if l.includes(time.Now()) {
 		l.waitEnd = time.Time{}
 	}
 	close(l.attempted)
 	l.attempted = make(chan struct{})
 }
+
+// includes reports whether t precedes the expiry by both clocks. The caller holds mu.
+func (l *lease) includes(t time.Time) bool { return t.Before(l.until) && t.Before(l.wallUntil) }
 
 // end invalidates the lease and all renewals in progress.
 func (l *lease) end() {
@@ -85,7 +92,7 @@ func (l *lease) covers(read time.Time) (ok bool, attempted <-chan struct{}, wait
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.used = read
-	if read.Before(l.until) {
+	if l.includes(read) {
 		return true, nil, time.Time{}
 	}
 	if l.waitEnd.IsZero() {

@@ -205,7 +205,7 @@ func (pl *preloader) load(ctx context.Context, concern string, keys []string) (r
 			continue
 		}
 		// The view's version is taken before the read, so that the cache can tell whether the row may be stale.
-		if found := view.Lookup(key, false, nil); found.Value == nil {
+		if found := view.Lookup(key); found.Value == nil {
 			offers[tp] = append(offers[tp], engine.Offer{View: view, Key: key, Version: found.Version})
 			missing = append(missing, key)
 		}
@@ -245,7 +245,7 @@ func (pl *preloader) load(ctx context.Context, concern string, keys []string) (r
 			continue
 		}
 		for _, o := range some {
-			if o.View.Lookup(o.Key, false, nil).Value == nil {
+			if o.View.Lookup(o.Key).Value == nil {
 				rejected = append(rejected, o.Key)
 				pl.wasted += cache.SizeOf(o.Key, o.Instance)
 			} else { // only progress counts, so that the rounds end

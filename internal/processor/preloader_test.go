@@ -140,7 +140,7 @@ func TestPreloadGivesUpWhileEveryRowIsRejected(t *testing.T) {
 	queries := 0
 	evictDuringQuery := func() {
 		queries++
-		version := warm.View().Lookup("other", false, nil).Version
+		version := warm.View().Lookup("other").Version
 		warm.Preload([]engine.Offer{{View: warm.View(), Key: "other", Version: version, Instance: row}}, 1<<20)
 		warm.DropUnused(1)
 	}

@@ -214,7 +214,7 @@ func TestSuccessorOutwaitsLeaseOfRemovedOwner(t *testing.T) {
 	owner, _ := r.join("owner", longLease)
 	successor, _ := r.join("successor", longLease)
 	r.must(txn.CommandCreate, "k")
-	read := Read{Concern: "list", Keys: []string{"k"}, Session: true}
+	read := Read{Concern: "list", Keys: []string{"k"}}
 	if _, _, err := readAny(t.Context(), []*Processor{owner}, read); err != nil {
 		t.Fatal(err)
 	}

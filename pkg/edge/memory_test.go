@@ -340,7 +340,7 @@ func TestReadIsLimitedByWhatItsCallerSees(t *testing.T) {
 	} {
 		ctx := metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer "+n.token(auth.Principal{Name: c.user}))
 		out, err := edgev1.NewReadServiceClient(n.conn()).Read(ctx,
-			&edgev1.ReadRequest{Concern: "offer", Keys: c.keys, Consistency: edgev1.Consistency_CONSISTENCY_EVENTUAL})
+			&edgev1.ReadRequest{Concern: "offer", Keys: c.keys})
 		answered := slices.EqualFunc(out.GetResults(), c.keys, func(r *edgev1.ReadResult, key string) bool { return r.GetKey() == key })
 		refused := reasonIn(err) == errreason.TooLarge
 		if got := fetched.Swap(0); answered != c.fits || refused == c.fits || got > c.maxFetched {

@@ -267,11 +267,9 @@ func invisibleLooksMissing(t *testing.T, w *world) {
 		}
 		compare(who, queryMethod, "key1", func(key string) proto.Message { return queryOf(officev1.Office_ReadNote_FullMethodName, key) })
 		for of, key := range map[string]string{officev1.NoteConcern: "key1", officev1.ProfileConcern: "key2"} {
-			for level := range edgev1.Consistency_name {
-				compare(who, edgev1.ReadService_Read_FullMethodName, key, func(key string) proto.Message {
-					return &edgev1.ReadRequest{Concern: of, Keys: []string{key}, Consistency: edgev1.Consistency(level)}
-				})
-			}
+			compare(who, edgev1.ReadService_Read_FullMethodName, key, func(key string) proto.Message {
+				return &edgev1.ReadRequest{Concern: of, Keys: []string{key}}
+			})
 			compare(who, edgev1.ReadService_List_FullMethodName, key, func(key string) proto.Message {
 				return &edgev1.ListRequest{
 					Concern: of, Filter: "id = " + key, PageSize: 1, Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE,

@@ -52,11 +52,9 @@ func addMemberWithURL(t *testing.T, w *world) {
 	if _, st := w.grpc(t, w.owner, watchMethod, watch); st.Code() != codes.InvalidArgument {
 		t.Errorf("a subscription to an unescaped key: %v", st.Err())
 	}
-	for level := range edgev1.Consistency_name {
-		read := &edgev1.ReadRequest{Concern: teamv1.MemberConcern, Keys: []string{unescapedKey}, Consistency: edgev1.Consistency(level)}
-		if c, st := w.grpc(t, w.owner, edgev1.ReadService_Read_FullMethodName, read); !c.has("is not a key") {
-			t.Errorf("a read of an unescaped key with %v: %v, %v", read.GetConsistency(), c.messages, st.Err())
-		}
+	read := &edgev1.ReadRequest{Concern: teamv1.MemberConcern, Keys: []string{unescapedKey}}
+	if c, st := w.grpc(t, w.owner, edgev1.ReadService_Read_FullMethodName, read); !c.has("is not a key") {
+		t.Errorf("a read of an unescaped key: %v, %v", c.messages, st.Err())
 	}
 
 	run(w, teamv1.MemberCreate(member("acme", nameWithURL, teamv1.Role_VIEWER)))

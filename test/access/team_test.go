@@ -180,10 +180,8 @@ func teamProbes() []probe {
 		{concern: teamv1.DocConcern, key: "acme/draft", shows: admins},
 		{concern: teamv1.InvoiceConcern, key: "acme", shows: admins},
 	} {
-		for level := range edgev1.Consistency_name {
-			read := &edgev1.ReadRequest{Concern: s.concern, Keys: []string{"evil/plan", s.key}, Consistency: edgev1.Consistency(level)}
-			all = append(all, probe{path: edgev1.ReadService_Read_FullMethodName, request: fixed(read), shows: s.shows})
-		}
+		read := &edgev1.ReadRequest{Concern: s.concern, Keys: []string{"evil/plan", s.key}}
+		all = append(all, probe{path: edgev1.ReadService_Read_FullMethodName, request: fixed(read), shows: s.shows})
 		all = append(all, probe{
 			path: watchMethod, request: fixed(&edgev1.SubscribeRequest{Concern: s.concern, Key: s.key}), shows: s.shows, enough: first,
 		})

@@ -214,13 +214,7 @@ func readProbes(instances ...stored) (all []probe) {
 			}
 			all = append(all, p)
 		}
-		for _, level := range []edgev1.Consistency{
-			edgev1.Consistency_CONSISTENCY_LINEARIZABLE, edgev1.Consistency_CONSISTENCY_SESSION,
-			edgev1.Consistency_CONSISTENCY_EVENTUAL,
-		} {
-			add(edgev1.ReadService_Read_FullMethodName,
-				&edgev1.ReadRequest{Concern: s.concern, Keys: []string{s.key}, Consistency: level}, nil)
-		}
+		add(edgev1.ReadService_Read_FullMethodName, &edgev1.ReadRequest{Concern: s.concern, Keys: []string{s.key}}, nil)
 		add(edgev1.ReadService_List_FullMethodName, &edgev1.ListRequest{
 			Concern: s.concern, PageSize: 1000, Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE,
 		}, nil)

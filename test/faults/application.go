@@ -183,6 +183,7 @@ const (
 	serviceName    = "rkcy.chaos.Ledger"
 	method         = "/" + serviceName + "/Run"
 	transferMethod = "/" + serviceName + "/Transfer"
+	readMethod     = "/" + serviceName + "/Read"
 	protoFile      = "rkcy/chaos/ledger.proto"
 )
 
@@ -233,9 +234,24 @@ func transferStep(in *wrapperspb.BytesValue) (none txn.TypedStep[*wrapperspb.Byt
 	return t.invoke(), nil
 }
 
-// RkcyMethods sends Transfer down the path of generated methods, so that the suite covers both paths of the edge.
+// readStep returns the step of Read, which stands for a generated crud read. Its request is a step in JSON.
+func readStep(in *wrapperspb.BytesValue) (none txn.TypedStep[*instance], _ error) {
+	var s step
+	if err := json.Unmarshal(in.GetValue(), &s); err != nil {
+		return none, txn.Errorf(errcode.InvalidArgument, "%w", err)
+	}
+	return s.typed().AsCaller(), nil
+}
+
+func (s service) read(ctx context.Context, in *wrapperspb.BytesValue) (*instance, error) {
+	return rkcyimpl.Run(ctx, s.runner, readStep, in)
+}
+
+// RkcyMethods sends Transfer and Read down the path of generated methods, so that the suite covers both paths of the edge.
 func (s service) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
-	return s.runner, map[string]rkcyimpl.Method{"Transfer": rkcyimpl.NewMethod(transferStep, false)}
+	return s.runner, map[string]rkcyimpl.Method{
+		"Transfer": rkcyimpl.NewMethod(transferStep, false), "Read": rkcyimpl.NewMethod(readStep, false),
+	}
 }
 
 // describe registers the service's descriptor, as generated code would.
@@ -243,14 +259,17 @@ func describe() error {
 	bytesValue := proto.String(".google.protobuf.BytesValue")
 	open := &descriptorpb.MethodOptions{}
 	proto.SetExtension(open, edgev1.E_Method, &edgev1.MethodOptions{EndUsers: true})
+	crud := &descriptorpb.MethodOptions{}
+	proto.SetExtension(crud, rkcyv1.E_Crud, rkcyv1.Crud_READ)
 	file, err := protodesc.NewFile(&descriptorpb.FileDescriptorProto{
 		Name: proto.String(protoFile), Package: proto.String("rkcy.chaos"), Syntax: proto.String("proto3"),
-		Dependency: []string{"google/protobuf/wrappers.proto"},
+		Dependency: []string{"google/protobuf/wrappers.proto", "rkcy/v1/txn.proto"},
 		Service: []*descriptorpb.ServiceDescriptorProto{{
 			Name: proto.String("Ledger"),
 			Method: []*descriptorpb.MethodDescriptorProto{
 				{Name: proto.String("Run"), InputType: bytesValue, OutputType: bytesValue},
 				{Name: proto.String("Transfer"), InputType: bytesValue, OutputType: bytesValue, Options: open},
+				{Name: proto.String("Read"), InputType: bytesValue, OutputType: proto.String(".rkcy.v1.UpdatePayload"), Options: crud},
 			},
 		}},
 	}, protoregistry.GlobalFiles)
@@ -260,7 +279,7 @@ func describe() error {
 	return protoregistry.GlobalFiles.RegisterFile(file)
 }
 
-func methodDesc(name string, handle func(context.Context, *wrapperspb.BytesValue) (*wrapperspb.BytesValue, error)) grpc.MethodDesc {
+func methodDesc[Out any](name string, handle func(context.Context, *wrapperspb.BytesValue) (Out, error)) grpc.MethodDesc {
 	return grpc.MethodDesc{
 		MethodName: name,
 		Handler: func(srv any, ctx context.Context, decode func(any) error, chain grpc.UnaryServerInterceptor) (any, error) {
@@ -281,7 +300,7 @@ func register(r grpc.ServiceRegistrar, runner txn.Runner) {
 	s := service{runner}
 	r.RegisterService(&grpc.ServiceDesc{
 		ServiceName: serviceName, HandlerType: (*any)(nil), Metadata: protoFile,
-		Methods: []grpc.MethodDesc{methodDesc("Run", s.run), methodDesc("Transfer", s.transfer)},
+		Methods: []grpc.MethodDesc{methodDesc("Run", s.run), methodDesc("Transfer", s.transfer), methodDesc("Read", s.read)},
 	}, s)
 }
 

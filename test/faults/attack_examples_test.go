@@ -136,7 +136,7 @@ func besiegeGame(t *testing.T) (*besieged, []attack) {
 		offer, err := join(user)
 		for _, n := range []int{1000, 250, 50} {
 			shots = append(shots, shot{method: edgev1.ReadService_Read_FullMethodName, message: &edgev1.ReadRequest{
-				Concern: "offer", Keys: slices.Repeat([]string{offer}, n), Consistency: edgev1.Consistency_CONSISTENCY_EVENTUAL,
+				Concern: "offer", Keys: slices.Repeat([]string{offer}, n),
 			}})
 		}
 		return shots, err

@@ -197,6 +197,7 @@ func call(ctx context.Context, c grpc.ClientConnInterface, steps []step) ([][]st
 func (l *load) start() {
 	ctx, cancel := context.WithCancel(context.Background())
 	l.cancel = cancel
+	l.wg.Go(func() { l.keepReading(ctx) })
 	for i := range clients {
 		l.wg.Go(func() {
 			rng := rand.New(rand.NewPCG(l.seed, uint64(i+2))) //nolint:gosec // a fixed seed makes the run reproducible
@@ -311,15 +312,9 @@ func (l *load) finish(o *operation, pending *isolation.Pending, answer [][]strin
 		if outcome != isolation.OK || s.Command != commandLook {
 			continue
 		}
-		list, _, err := entries(&instance{Paths: answer[i]})
+		numbers, err := operationsIn(&instance{Paths: answer[i]})
 		if err != nil {
 			return err
-		}
-		numbers := []int64{}
-		for _, e := range list {
-			if e.op != 0 { // skip the initial entry
-				numbers = append(numbers, e.op)
-			}
 		}
 		seen = append(seen, numbers)
 	}
@@ -331,6 +326,18 @@ func (l *load) finish(o *operation, pending *isolation.Pending, answer [][]strin
 		l.ok.Add(1)
 	}
 	return unexpectedError(o, err)
+}
+
+// operationsIn returns the numbers of the operations that have changed an instance, in order.
+func operationsIn(m *instance) ([]int64, error) {
+	list, _, err := entries(m)
+	numbers := []int64{}
+	for _, e := range list {
+		if e.op != 0 { // skip the initial entry
+			numbers = append(numbers, e.op)
+		}
+	}
+	return numbers, err
 }
 
 // unexpectedError checks the error that a request returned. It returns nil if the request succeeded

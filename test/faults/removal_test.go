@@ -2,12 +2,12 @@ package faults
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/netip"
 	"os/exec"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -16,7 +16,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
-	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
@@ -56,6 +55,9 @@ func tunnelReset(t *testing.T) {
 	t.Run("unaware-owner", func(t *testing.T) { resetTunnel(t, standbysFirst, longLease) })
 	t.Run("without-"+string(failpoint.LeaseWait), func(t *testing.T) {
 		resetTunnel(t, standbysFirst, longLease, func(s *site) { s.Off = []failpoint.Switch{failpoint.LeaseWait} })
+	})
+	t.Run("without-"+string(failpoint.LeaseCheck), func(t *testing.T) {
+		resetTunnel(t, standbysFirst, func(s *site) { s.Off = []failpoint.Switch{failpoint.LeaseCheck} })
 	})
 }
 
@@ -121,10 +123,11 @@ func resetTunnel(t *testing.T, order rejoinOrder, change ...func(*site)) {
 	if moves := a.countLogged(`msg="partitions assigned"`) - assignments; moves != 1 {
 		t.Errorf("the partitions were assigned %d times, want once", moves)
 	}
-	if guarded := len(a.site.Off) == 0; guarded != (probe.stale == nil) {
-		t.Errorf("the successor waits for the lease: %v; stale reads: %v", guarded, probe.stale)
-	}
 	owner.stop() // it must still be running
+	if len(a.site.Off) > 0 {
+		l.expectStaleReads()
+		return
+	}
 	l.verify(a, 250, edge)
 }
 
@@ -132,39 +135,73 @@ func resetTunnel(t *testing.T, order rejoinOrder, change ...func(*site)) {
 type readProbe struct {
 	load           *load
 	writer, reader *process
-	// last and previous are the entries of the two latest acknowledged writes.
-	last, previous string
-	stale          error
 }
 
-// step writes once, and then reads at each level that allows a direct read. It reports whether both reads were direct.
-func (p *readProbe) step() (direct bool) {
-	o, err := p.load.do(clients, p.writer.connect(), []step{{Concern: counter, Key: key(0), Command: commandEnter, Entry: "1"}})
+// step writes once, and then reads. It reports whether the read was leased.
+func (p *readProbe) step() (leased bool) {
+	p.write()
+	return p.read(300 * time.Millisecond)
+}
+
+func (p *readProbe) write() {
+	_, err := p.load.do(clients, p.writer.connect(), []step{{Concern: counter, Key: key(0), Command: commandEnter, Entry: "1"}})
 	if err != nil {
 		p.load.t.Fatal(err)
 	}
-	if o.outcome == isolation.OK {
-		p.previous = p.last
-		p.last = o.steps[0].Entry
-	}
-	session := p.read(edgev1.Consistency_CONSISTENCY_SESSION, p.last)
-	eventual := p.read(edgev1.Consistency_CONSISTENCY_EVENTUAL, p.previous) // may be one commit old
-	return session && eventual
 }
 
-func (p *readProbe) read(level edgev1.Consistency, want string) (direct bool) {
-	ctx, cancel := context.WithTimeout(p.load.t.Context(), 300*time.Millisecond)
+func (p *readProbe) read(timeout time.Duration) (leased bool) {
+	ctx, cancel := context.WithTimeout(p.load.t.Context(), timeout)
 	defer cancel()
-	out, err := edgev1.NewReadServiceClient(p.reader.connect()).Read(ctx,
-		&edgev1.ReadRequest{Concern: counter, Keys: []string{key(0)}, Consistency: level})
-	got := newInstance()
-	if err != nil || out.GetResults()[0].GetInstance().UnmarshalTo(got) != nil {
-		return false
+	return p.load.read(ctx, p.reader.connect(), isolation.Object{Concern: counter, Key: key(0)})
+}
+
+// expectStaleReads ends a negative control: the isolation checker must find that a read has missed an earlier write.
+func (l *load) expectStaleReads() {
+	l.t.Helper()
+	report, err := isolation.Check(l.recorder.History())
+	if err != nil {
+		l.t.Fatal(err)
 	}
-	if want != "" && !slices.Contains(got.GetPaths(), want) {
-		p.stale = errors.Join(p.stale, fmt.Errorf("a read with %v lacks the entry %s", level, want))
+	l.t.Logf("found %v", report.Kinds())
+	if !strings.Contains(fmt.Sprint(report.Kinds()), "G-single-realtime") {
+		l.t.Error("the checker has found no stale read")
 	}
-	return !out.GetResults()[0].GetThroughLog()
+}
+
+// frozenOwner is the scenario in which an owner resumes after a takeover, and finds reads that began after its successor's
+// writes. The brokers do not tell it of its removal until it has answered them.
+func frozenOwner(t *testing.T) {
+	a := shared(t)
+	brokers, throughProxy := a.throughKafka()
+	owner := a.launch("owner", node.Roles{Edge: true, Processor: true}, throughProxy).await()
+	edge := a.launch("edge", edger)
+	a.launch("storage", storer)
+	standby := a.launch("standby", processor).await()
+	l := startLoad(t, edge)
+	probe := &readProbe{load: l, writer: edge, reader: owner}
+	l.succeed(50)
+	testkit.Until(t, "the owner serves leased reads", probe.step)
+
+	conn := owner.connect()
+	owner.signal(syscall.SIGSTOP)
+	brokers.link.cut(false, true)
+	ownsAll(standby)
+	l.succeed(50)
+	probe.write()
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+	defer cancel()
+	var reads sync.WaitGroup
+	for _, o := range l.objects() {
+		reads.Go(func() { l.read(ctx, conn, o) })
+	}
+	l.succeed(10) // meanwhile the reads reach the owner's socket
+	owner.signal(syscall.SIGCONT)
+	reads.Wait()
+	brokers.link.heal()
+	l.succeed(20)
+	l.stop()
+	l.verify(a, 100, edge)
 }
 
 // starved is the scenario that runs an owner and a standby next to eight busy loops. Slowness must not look like a crash.

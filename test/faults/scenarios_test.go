@@ -12,6 +12,7 @@ func scenarios() []scenario {
 		{"kill", killRoles},
 		{"standbys", standbys},
 		{"tunnel-reset", tunnelReset},
+		{"frozen-owner", frozenOwner},
 		{"starved", starved},
 		{"log-routing", logRouting},
 		{"failpoints", killAtPoints},

@@ -229,8 +229,8 @@ func (l *load) verify(a *arena, want int, edges ...*process) {
 	})
 	report, caughtUp := l.compare(a, f, edges)
 	a.verifyDatabase()
-	if report.OK < want {
-		t.Errorf("%d operations succeeded, want at least %d", report.OK, want)
+	if n := l.recorder.Succeeded(); n < want {
+		t.Errorf("%d operations succeeded, want at least %d", n, want)
 	}
 	t.Logf("MEASURED %s: %d ok, %d failed, %d unknown (%d of them seen), %d replayed; longest pause %v; rows complete after %v",
 		strings.TrimPrefix(t.Name(), "TestChaos/"), report.OK, report.Failed, report.Unknown, report.Observed, replayed,

@@ -86,7 +86,7 @@ func TestBudgets(t *testing.T) {
 			return reads.Read(ctx, &edgev1.ReadRequest{Concern: "character", Keys: slices.Repeat([]string{id}, 150)})
 		},
 		"bytes": func(ctx context.Context, _ string) (any, error) {
-			return reads.Read(ctx, &edgev1.ReadRequest{Concern: "character", After: []string{strings.Repeat("x", 20_000)}})
+			return reads.Read(ctx, &edgev1.ReadRequest{Concern: "character", Keys: []string{strings.Repeat("x", 20_000)}})
 		},
 	}
 	for name, attack := range attacks {

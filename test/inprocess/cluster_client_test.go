@@ -6,9 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/metadata"
-
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	edgeclient "github.com/rocketcycle/rocketcycle/pkg/edge/client"
@@ -41,12 +38,10 @@ func TestClientReadsDirectlyFromOwners(t *testing.T) {
 		}
 		return ""
 	})
-	var header metadata.MD
-	if _, err := client(t, near).Trade(ctx, tradeOf(1), grpc.Header(&header)); err != nil {
+	if _, err := client(t, near).Trade(ctx, tradeOf(1)); err != nil {
 		t.Fatal(err)
 	}
 	const gold = 99
-	c.Join(header.Get("rkcy-txn-id")...)
 	out, err := c.Read(ctx, "character", "c1", "c2", "nobody")
 	if err != nil || out[0].GetNode() != "" || out[0].GetThroughLog() || out[2].GetVersion() != 0 || out[2].GetError() != nil {
 		t.Fatalf("%v, %v", out, err)

@@ -66,7 +66,7 @@ func goldOf(ctx context.Context, c edgev1.ReadServiceClient, in *edgev1.ReadRequ
 	return gold, out, nil
 }
 
-// An edge without a processor reads from the owner's cache and sees the session's writes. If the
+// An edge without a processor reads from the owner's cache and sees all writes. If the
 // advertised owner is stale or unreachable, it gets the correct value through the log.
 func TestRemoteReadsFallBackToLog(t *testing.T) {
 	t.Parallel()
@@ -81,7 +81,7 @@ func TestRemoteReadsFallBackToLog(t *testing.T) {
 	defer stopEdge()
 	c, reads := client(t, edge), readClient(t, edge)
 	people(t, c, "c1", "c2")
-	in := &edgev1.ReadRequest{Concern: "character", Keys: []string{"c1", "c2"}, Consistency: edgev1.Consistency_CONSISTENCY_EVENTUAL}
+	in := &edgev1.ReadRequest{Concern: "character", Keys: []string{"c1", "c2"}}
 	becomes(t, func(ctx context.Context) string {
 		_, out, err := goldOf(ctx, reads, in)
 		if err != nil || out.GetResults()[0].GetNode() != owner.ID() || out.GetResults()[0].GetThroughLog() {
@@ -92,13 +92,13 @@ func TestRemoteReadsFallBackToLog(t *testing.T) {
 	remote, traded := 0, 0
 	trade := func() {
 		t.Helper()
-		id, err := give(t.Context(), c, "c1", "c2")
+		_, err := give(t.Context(), c, "c1", "c2")
 		if err != nil {
 			t.Fatal(err)
 		}
 		traded++
 		gold, out, err := goldOf(t.Context(), reads, &edgev1.ReadRequest{
-			Concern: "character", Keys: []string{"c1", "c2"}, Consistency: edgev1.Consistency_CONSISTENCY_SESSION, After: []string{id},
+			Concern: "character", Keys: []string{"c1", "c2"},
 		})
 		if err != nil || gold[0] != int64(100-traded) || gold[1] != int64(100+traded) {
 			t.Fatalf("after trade %d: %v, %v", traded, gold, err)
@@ -113,14 +113,14 @@ func TestRemoteReadsFallBackToLog(t *testing.T) {
 		trade()
 	}
 	if remote == 0 {
-		t.Error("no read of a session was remote")
+		t.Error("no read was remote")
 	}
 	if spared := counterOf(t, meter, "rkcy.edge.remote_reads"); spared < int64(remote) {
 		t.Errorf("%d reads are counted", spared)
 	}
 	// A client can request a redirect to the owner.
 	out, err := reads.Read(t.Context(), &edgev1.ReadRequest{
-		Concern: "character", Keys: []string{"c1"}, Consistency: edgev1.Consistency_CONSISTENCY_EVENTUAL, Redirect: true,
+		Concern: "character", Keys: []string{"c1"}, Redirect: true,
 	})
 	if d := out.GetResults()[0].GetError().GetDetails(); err != nil || d[errdetail.Owner] != owner.ID() ||
 		d[errdetail.OwnerGRPC] != owner.GRPCAddr() || d[errdetail.OwnerEpoch] == "" {
@@ -185,13 +185,12 @@ func TestRemoteReadsWhileOwnersMove(t *testing.T) {
 		for n := int64(1); ctx.Err() == nil; n++ {
 			pace()
 			call, done := context.WithTimeout(t.Context(), time.Minute)
-			id, err := give(call, c, "c1", "c2")
+			_, err := give(call, c, "c1", "c2")
 			var gold []int64
 			var out *edgev1.ReadResponse
 			if err == nil {
 				gold, out, err = goldOf(call, reads, &edgev1.ReadRequest{
-					Concern: "character", Keys: []string{"c1", "c2"}, Consistency: edgev1.Consistency_CONSISTENCY_SESSION,
-					After: []string{id},
+					Concern: "character", Keys: []string{"c1", "c2"},
 				})
 			}
 			if err == nil && (gold[0] != 100-n || gold[1] != 100+n) {

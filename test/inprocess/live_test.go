@@ -195,7 +195,7 @@ func (w *liveWorld) write(key string, rng *rand.Rand) {
 }
 
 func (w *liveWorld) truth() (map[string]*rpgv1.Character, error) {
-	in := &edgev1.ReadRequest{Concern: "character", Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE}
+	in := &edgev1.ReadRequest{Concern: "character"}
 	for i := range liveKeys {
 		in.Keys = append(in.Keys, fmt.Sprint("c", i))
 	}

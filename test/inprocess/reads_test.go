@@ -48,46 +48,40 @@ func TestReadServiceSeesOwnWrites(t *testing.T) {
 	for i := 1; i <= 20 || direct == 0; i++ {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		var header metadata.MD
 		if _, err := c.Trade(ctx, &rpgv1.TradeRequest{
 			Lhs: &rpgv1.TradeSide{CharacterId: "c1", Currency: &rpgv1.Currency{Gold: 1}}, Rhs: &rpgv1.TradeSide{CharacterId: "c2"},
-		}, grpc.Header(&header)); err != nil {
+		}); err != nil {
 			t.Fatal(err)
 		}
 		for _, at := range []*node.Node{n, other} {
-			for _, in := range []*edgev1.ReadRequest{
-				{Concern: "character", Keys: keys, Consistency: edgev1.Consistency_CONSISTENCY_SESSION, After: header.Get("rkcy-txn-id")},
-				{Concern: "character", Keys: keys},
-			} {
-				out, err := readClient(t, at).Read(ctx, in)
-				if err != nil {
+			in := &edgev1.ReadRequest{Concern: "character", Keys: keys}
+			out, err := readClient(t, at).Read(ctx, in)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for k, want := range []int64{int64(100 - i), int64(100 + i), 100, -1} {
+				a := out.GetResults()[k]
+				if a.GetError() != nil || a.GetKey() != keys[k] {
+					t.Fatalf("%v", a)
+				}
+				if !a.GetThroughLog() {
+					direct++
+					if at == other {
+						t.Errorf("%v did not go through the log", in)
+					}
+				}
+				if want < 0 {
+					if a.GetVersion() != 0 || a.GetInstance() != nil {
+						t.Errorf("nobody: %v", a)
+					}
+					continue
+				}
+				got := &rpgv1.Character{}
+				if err := a.GetInstance().UnmarshalTo(got); err != nil {
 					t.Fatal(err)
 				}
-				for k, want := range []int64{int64(100 - i), int64(100 + i), 100, -1} {
-					a := out.GetResults()[k]
-					if a.GetError() != nil || a.GetKey() != keys[k] {
-						t.Fatalf("%v", a)
-					}
-					if !a.GetThroughLog() {
-						direct++
-						if at == other || in.GetConsistency() != edgev1.Consistency_CONSISTENCY_SESSION {
-							t.Errorf("%v did not go through the log", in)
-						}
-					}
-					if want < 0 {
-						if a.GetVersion() != 0 || a.GetInstance() != nil {
-							t.Errorf("nobody: %v", a)
-						}
-						continue
-					}
-					got := &rpgv1.Character{}
-					if err := a.GetInstance().UnmarshalTo(got); err != nil {
-						t.Fatal(err)
-					}
-					if got.GetCurrency().GetGold() != want {
-						t.Errorf("after trade %d, %v: %s has %d, want %d",
-							i, in.GetConsistency(), keys[k], got.GetCurrency().GetGold(), want)
-					}
+				if got.GetCurrency().GetGold() != want {
+					t.Errorf("after trade %d, %s has %d, want %d", i, keys[k], got.GetCurrency().GetGold(), want)
 				}
 			}
 		}
@@ -140,11 +134,6 @@ func TestReadServiceRejectsInvalidRequests(t *testing.T) {
 		codes.InvalidArgument: {
 			{Concern: "character"},
 			{Concern: "character", Keys: make([]string, 1001)},
-			{Concern: "character", Keys: []string{"k"}, Consistency: 77},
-			{Concern: "character", Keys: []string{"k"}, Redirect: true},
-			{Concern: "character", Keys: []string{"k"}, After: []string{"019ab000-0000-7000-8000-000000000000"}},
-			{Concern: "character", Keys: []string{"k"}, Consistency: edgev1.Consistency_CONSISTENCY_SESSION, After: []string{"x"}},
-			{Concern: "character", Keys: []string{"k"}, Consistency: edgev1.Consistency_CONSISTENCY_SESSION, After: make([]string, 65)},
 		},
 	} {
 		for i, in := range list {
@@ -162,14 +151,12 @@ func TestReadServiceRejectsInvalidRequests(t *testing.T) {
 		!strings.Contains(text, "available Concerns: character, character_by_player_id, player") {
 		t.Errorf("misspelled Concern: %s", text)
 	}
-	for _, consistency := range []edgev1.Consistency{edgev1.Consistency_CONSISTENCY_LINEARIZABLE, edgev1.Consistency_CONSISTENCY_EVENTUAL} {
-		out, err := c.Read(t.Context(), &edgev1.ReadRequest{Concern: "character", Keys: []string{"", "fine"}, Consistency: consistency})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if code := out.GetResults()[0].GetError().GetCode(); code != errcode.InvalidArgument || out.GetResults()[1].GetError() != nil {
-			t.Errorf("%v: %v", consistency, fmt.Sprint(out))
-		}
+	out, err := c.Read(t.Context(), &edgev1.ReadRequest{Concern: "character", Keys: []string{"", "fine"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if code := out.GetResults()[0].GetError().GetCode(); code != errcode.InvalidArgument || out.GetResults()[1].GetError() != nil {
+		t.Error(out)
 	}
 }
 

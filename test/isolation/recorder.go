@@ -13,6 +13,8 @@ type Recorder struct {
 
 	mu  sync.Mutex
 	ops []Operation
+	// added counts the calls of AddRead.
+	added int
 }
 
 // NewRecorder returns a Recorder that measures times from now.
@@ -67,6 +69,18 @@ func (p *Pending) Commit(steps []Step) {
 	op.Outcome, op.Return, op.Steps = OK, now, slices.Clone(steps)
 }
 
+// Now returns the time since the Recorder was created.
+func (r *Recorder) Now() time.Duration { return time.Since(r.start) }
+
+// AddRead records a successful read that began at the given result of Now. A read that has failed needs no record. The read
+// does not count toward Succeeded, so it cannot hide that transactions make no progress.
+func (r *Recorder) AddRead(client int, began time.Duration, read Step) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.ops = append(r.ops, Operation{Client: client, Invoke: began, Return: r.Now(), Outcome: OK, Steps: []Step{read}})
+	r.added++
+}
+
 // History returns the operations recorded so far.
 func (r *Recorder) History() History {
 	r.mu.Lock()
@@ -83,5 +97,5 @@ func (r *Recorder) Succeeded() (n int) {
 			n++
 		}
 	}
-	return n
+	return n - r.added
 }

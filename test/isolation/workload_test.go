@@ -97,7 +97,7 @@ func checkWorkload(t *testing.T, logRouting bool) {
 	t.Logf("-seed=%d", *seed)
 	h, stats, err := workload.Run(t.Context(), workload.Config{
 		Stream: kafkatest.Config(t), Prefix: kafkatest.Name(t, "isolation"), Seed: *seed, Duration: *duration,
-		Least: least(), LogRouting: logRouting,
+		Least: least(), LogRouting: logRouting, LeasedReads: true,
 		Child: self, Disturb: *disturb, Slots: []int{4, 2}[*seed%2], // with two slots, one processor is a standby
 	})
 	if *keep != "" {
@@ -122,11 +122,14 @@ func checkWorkload(t *testing.T, logRouting bool) {
 	if len(linear.Undecided) > linear.Objects/4 {
 		t.Errorf("%d of %d instances were not decided", len(linear.Undecided), linear.Objects)
 	}
-	if report.OK < least() || report.Edges < least() {
+	if report.OK-stats.Leased < least() || report.Edges < least() {
 		t.Errorf("too little activity: %d operations and %d dependencies in %v", report.OK, report.Edges, *duration)
 	}
 	if stats.Kills == 0 || stats.Moves == 0 || stats.Engine.LockWaits == 0 || stats.Engine.Markers == 0 || stats.Engine.Replays == 0 {
 		t.Errorf("the run lacks faults, conflicts or replays: %+v", stats)
+	}
+	if stats.Leased == 0 {
+		t.Errorf("no read was served under a lease: %+v", stats)
 	}
 	if stats.Engine.Hops == 0 {
 		t.Errorf("no transaction has crossed workers: %+v", stats)

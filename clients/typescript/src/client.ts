@@ -32,7 +32,7 @@ export interface ListQuery<Desc extends DescMessage> extends Query<Desc> {
 
 /** EdgeClient calls one or more edges on behalf of one user. It is also a Transport for connect-es. */
 export class EdgeClient implements Transport {
-  /** The transactions that `read` and `list` reflect. */
+  /** The transactions that `list` reflects. */
   readonly session = new Session();
   /** Whether the client is offline, and how many writes are waiting. */
   readonly connection: Connection;
@@ -97,9 +97,9 @@ export class EdgeClient implements Transport {
     return newIdempotencyKey(await this.#clock.now(options), partitionKey);
   }
 
-  /** Reads instances, reflecting the client's own writes. The result has one element per key: undefined if it is absent. */
+  /** Reads instances, reflecting all acknowledged writes. The result has one element per key: undefined if it is absent. */
   async read<Desc extends DescMessage>(schema: Desc, keys: string[], options?: CallOptions): Promise<(Row<MessageShape<Desc>> | undefined)[]> {
-    const request = { concern: concernName(schema), keys, consistency: Consistency.SESSION, after: this.session.ids() };
+    const request = { concern: concernName(schema), keys };
     const { results } = await this.#reads.read(request, options);
     return results.map((result) => {
       if (result.error) {

@@ -55,6 +55,8 @@ const (
 	JournalOrder Switch = "journal-order"
 	// JournalSeal seals the previous owner's journal during a takeover.
 	JournalSeal Switch = "journal-seal"
+	// LeaseCheck serves a direct read only while the worker has its lease.
+	LeaseCheck Switch = "lease-check"
 	// LeaseWait delays a takeover until the previous owner's lease for direct reads has expired.
 	LeaseWait Switch = "lease-wait"
 	// MessageSequence drops duplicate and out-of-order messages.

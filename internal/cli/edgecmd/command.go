@@ -226,11 +226,6 @@ func addMethod(root *cobra.Command, cfg Config, opts *options, m protoreflect.Me
 	if e := cfg.Examples[string(m.Name())]; e != "" {
 		cmd.Example = fmt.Sprintf("  %s %s %s %s", cfg.App, cfg.Use, strings.TrimSpace(verb+" "+object), e)
 	}
-	var reading *readFlags
-	if cfg.batch && verb == "read" && object != "" {
-		reading = &readFlags{}
-		reading.add(cmd)
-	}
 	wanted := &requestOptions{}
 	if cfg.batch { // only the application's service supports these options
 		wanted.add(cmd)
@@ -271,19 +266,6 @@ func addMethod(root *cobra.Command, cfg Config, opts *options, m protoreflect.Me
 		}
 		if cfg.Explain {
 			ctx = metadata.AppendToOutgoingContext(ctx, "rkcy-explain", "true")
-		}
-		if reading != nil {
-			own, err := reading.wanted()
-			if err != nil {
-				return err
-			}
-			if own {
-				instance, err := reading.read(ctx, target, object, request, opts, cfg)
-				if err != nil {
-					return err
-				}
-				return show(cmd.OutOrStdout(), instance, opts)
-			}
 		}
 		header := metadata.MD{}
 		answer := NewMessage(m.Output())

@@ -1,23 +1,16 @@
 package edgecmd
 
 import (
-	"context"
-	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// readFlags are the consistency flags of "read CONCERN" and "list". If they are given, a read uses
-// the edge's ReadService instead of the application's RPC, and can bypass the log.
+// readFlags are the consistency flags of "list".
 type readFlags struct {
 	consistency string
 	after       []string
@@ -31,69 +24,25 @@ var consistencies = map[string]edgev1.Consistency{
 
 func (f *readFlags) add(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.consistency, "consistency", "",
-		"how current the result must be: linearizable (reflects every acknowledged transaction; the read goes through "+
-			"Kafka), session (reflects at least the transactions given with --after) or eventual (may be slightly stale)")
+		"which transactions must reach the database before it is read: "+
+			"linearizable (all acknowledged transactions), session (those given with --after) or eventual (none; the default)")
 	cmd.Flags().StringSliceVar(&f.after, "after", nil,
-		"ID of a transaction that the read must see (requires --consistency session); may be repeated")
+		"ID of a transaction that the list must reflect (requires --consistency session); may be repeated")
 	_ = cmd.RegisterFlagCompletionFunc("consistency",
 		cobra.FixedCompletions([]string{"linearizable", "session", "eventual"}, cobra.ShellCompDirectiveNoFileComp))
 }
 
-// wanted validates the flags and reports whether --consistency was given.
-func (f *readFlags) wanted() (bool, error) {
-	_, known := consistencies[f.consistency]
-	switch {
-	case f.consistency == "" && len(f.after) > 0:
-		return false, usagef("--after requires --consistency session")
-	case f.consistency == "":
-		return false, nil
-	case !known:
+// check validates the flags.
+func (f *readFlags) check() error {
+	switch _, known := consistencies[f.consistency]; {
+	case !known && f.consistency != "":
 		names := []string{"linearizable", "session", "eventual"}
-		return false, usagef("--consistency: %q is not one of %s%s",
-			f.consistency, strings.Join(names, ", "), suggest.Hint(f.consistency, names))
+		return usagef("--consistency: %q is not one of %s%s", f.consistency, strings.Join(names, ", "), suggest.Hint(f.consistency, names))
 	case len(f.after) > 0 && f.consistency != "session":
-		return false, usagef("--after requires --consistency session")
+		return usagef("--after requires --consistency session")
 	}
-	return true, nil
+	return nil
 }
-
-// read uses ReadService to read the instance that a Read<Concern> request identifies.
-func (f *readFlags) read(
-	ctx context.Context, addr, object string, request proto.Message, opts *options, cfg Config,
-) (proto.Message, error) {
-	key := ""
-	request.ProtoReflect().Range(func(fd protoreflect.FieldDescriptor, v protoreflect.Value) bool {
-		if fd.Kind() == protoreflect.StringKind && !fd.IsList() && !fd.IsMap() {
-			key = v.String()
-		}
-		return key == ""
-	})
-	name := strings.ReplaceAll(object, "-", "_")
-	in := &edgev1.ReadRequest{Concern: name, Keys: []string{key}, Consistency: consistencies[f.consistency], After: f.after}
-	out := &edgev1.ReadResponse{}
-	if err := call(ctx, addr, edgev1.ReadService_Read_FullMethodName, in, out, opts, cfg); err != nil {
-		return nil, err
-	}
-	if len(out.GetResults()) != 1 {
-		return nil, &ExitError{Code: ExitOther, Err: errAnswers(len(out.GetResults()))}
-	}
-	a := out.GetResults()[0]
-	switch {
-	case a.GetError() != nil:
-		return nil, callError(rpcstatus.Of(txnstate.ErrorFromProto(a.GetError())).Err(), addr, opts, cfg)
-	case a.GetInstance() == nil:
-		return nil, &ExitError{Code: ExitRefused, Err: errMissing(name, key)}
-	}
-	instance, err := a.GetInstance().UnmarshalNew()
-	if err != nil {
-		return nil, &ExitError{Code: ExitOther, Err: err}
-	}
-	return instance, nil
-}
-
-func errAnswers(n int) error { return fmt.Errorf("requested one instance but received %d results", n) }
-
-func errMissing(concern, key string) error { return fmt.Errorf("%s %q does not exist", concern, key) }
 
 // addList adds the "list CONCERN" command. If the service has List RPCs, they share the same "list"
 // command.
@@ -127,13 +76,11 @@ printed as a JSON object on its own line.`
 	flags.StringVar(&in.PageToken, "page-token", "", "fetch the next page, using the token from the previous page")
 	watch := flags.Bool("watch", false, "keep running, and print each change to the list")
 	reading.add(cmd)
-	flags.Lookup("consistency").Usage = "which transactions must reach the database before it is read: " +
-		"linearizable (all acknowledged transactions), session (those given with --after) or eventual (none; the default)"
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) != 1 {
 			return usagef("%s needs the name of one Concern", cmd.CommandPath())
 		}
-		if _, err := reading.wanted(); err != nil {
+		if err := reading.check(); err != nil {
 			return err
 		}
 		in.Concern, in.Consistency, in.After = strings.ReplaceAll(args[0], "-", "_"), consistencies[reading.consistency], reading.after

@@ -12,16 +12,12 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// reader is a fake ReadService. Reading the key "late" times out.
+// reader is a fake ReadService.
 type reader struct {
 	edgev1.UnimplementedReadServiceServer
-	asked  *edgev1.ReadRequest
 	listed *edgev1.ListRequest
 }
 
@@ -39,22 +35,6 @@ func (r *reader) List(_ context.Context, in *edgev1.ListRequest) (*edgev1.ListRe
 		out.Instances = append(out.Instances, &edgev1.ReadResult{Key: "c1", Version: 1, Instance: character})
 	}
 	return out, nil
-}
-
-func (r *reader) Read(_ context.Context, in *edgev1.ReadRequest) (*edgev1.ReadResponse, error) {
-	r.asked = in
-	a := &edgev1.ReadResult{Key: in.GetKeys()[0]}
-	switch a.GetKey() {
-	case "late":
-		a.Error = txnstate.ErrorToProto(txn.Errorf(errcode.DeadlineExceeded, "not applied in time"))
-	case "c1":
-		var err error
-		a.Instance, err = anypb.New(&rpgv1.Character{Id: "c1", Fullname: "Brock"})
-		if err != nil {
-			return nil, err
-		}
-	}
-	return &edgev1.ReadResponse{Results: []*edgev1.ReadResult{a}}, nil
 }
 
 // serveReads serves r and returns a function that runs commands against it.
@@ -104,38 +84,5 @@ func TestList(t *testing.T) {
 		if got := run(args...); got.code != edgecmd.ExitUsage {
 			t.Errorf("%v: %+v", args, got)
 		}
-	}
-}
-
-func TestReadWithConsistency(t *testing.T) {
-	r := &reader{}
-	serve := serveReads(t, r)
-	run := func(args ...string) outcome { return serve(append([]string{"read", "character"}, args...)...) }
-	got := run("id=c1", "--consistency", "session", "--after", "one", "--after", "two")
-	if got.code != 0 || !strings.Contains(got.out, "Brock") {
-		t.Errorf("%+v", got)
-	}
-	if in := r.asked; in.GetConcern() != "character" || in.GetConsistency() != edgev1.Consistency_CONSISTENCY_SESSION ||
-		strings.Join(in.GetAfter(), " ") != "one two" {
-		t.Errorf("asked for %v", in)
-	}
-	if got := run("id=c1", "--consistency", "eventual", "--json"); got.code != 0 || !strings.Contains(got.out, `"fullname"`) {
-		t.Errorf("JSON: %+v", got)
-	}
-	for want, list := range map[int][][]string{
-		edgecmd.ExitUsage: {
-			{"id=c1", "--consistency", "sesion"}, {"id=c1", "--after", "one"}, {"id=c1", "--consistency", "eventual", "--after", "one"},
-		},
-		edgecmd.ExitRefused:     {{"id=nobody", "--consistency", "eventual"}},
-		edgecmd.ExitUnavailable: {{"id=late", "--consistency", "session"}},
-	} {
-		for _, args := range list {
-			if got := run(args...); got.code != want || got.err == "" {
-				t.Errorf("%v: %+v, want code %d", args, got, want)
-			}
-		}
-	}
-	if got := run("id=c1", "--consistency", "sesion"); !strings.Contains(got.err, "session") {
-		t.Errorf("no hint: %+v", got)
 	}
 }

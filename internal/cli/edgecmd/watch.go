@@ -38,7 +38,7 @@ func watchList(cmd *cobra.Command, addr string, in *edgev1.SubscribeListRequest,
 
 // watchQuery is like watchList for the responses of a method. An error of the method is printed too, and does not end the command.
 func watchQuery(cmd *cobra.Command, addr, method string, in proto.Message, opts *options, cfg Config) error {
-	for _, name := range []string{"idempotency-key", "if-match", "if-none-match", "async", "wait", "show-etag", "consistency", "after"} {
+	for _, name := range []string{"idempotency-key", "if-match", "if-none-match", "async", "wait", "show-etag"} {
 		if cmd.Flags().Changed(name) {
 			return usagef("--%s does not apply to a live query; remove it or --watch", name)
 		}

@@ -217,14 +217,14 @@ func TestFilterSparesTheLoadsOfMissingInstances(t *testing.T) {
 		want("a missing key", command, "missing", false)
 	}
 	view := s.View(s.tp)
-	if !view.Lookup("missing", false, nil).Absent || view.Lookup("scanned", false, nil).Absent {
+	if !view.Lookup("missing").Absent || view.Lookup("scanned").Absent {
 		t.Error("direct reads must query the database exactly for the keys that the filter has")
 	}
 	if s.env.partitions[s.tp].cacheAbsence(&rkcyv1.Step{Key: "by-hand", Command: txnstate.CommandRepair}) {
 		t.Error("a repair trusts the filter")
 	}
 	s.Step(Input{Now: stepTime, Offers: []Offer{
-		{View: view, Key: "by-hand", Instance: &rkcyv1.Instance{Version: 1}, Version: view.Lookup("by-hand", false, nil).Version},
+		{View: view, Key: "by-hand", Instance: &rkcyv1.Instance{Version: 1}, Version: view.Lookup("by-hand").Version},
 	}})
 	want("a row has contradicted the filter", "create", "new3", true)
 

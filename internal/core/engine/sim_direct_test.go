@@ -54,13 +54,12 @@ func (ch *simChecker) checkDirectRead(id txn.ID, concern, key string) {
 		if ch.sim.bugs.readsPastLocks {
 			p.instances.RemoveIntent(key, id)
 		}
-		session := !ch.sim.bugs.readsPastCommits ||
-			slices.ContainsFunc(p.locks.Of(id), func(l *locktable.Lock) bool { return l.Key == key })
-		look := p.instances.View().Lookup(key, session, []txn.ID{id})
+		look := p.instances.View().Read(key, &cache.Barrier{})
+		holdsLock := slices.ContainsFunc(p.locks.Of(id), func(l *locktable.Lock) bool { return l.Key == key })
+		if ch.sim.bugs.readsPastCommits && !holdsLock {
+			look = p.instances.View().Lookup(key)
+		}
 		if look.Wait != nil {
-			if many := p.instances.View().Lookup(key, true, make([]txn.ID, cache.MaxSession)); many.Wait == nil && !many.Uncertain {
-				ch.sim.fail("a session with too many transactions to name reads %s/%s without waiting for %s", concern, key, id)
-			}
 			ch.directWaits++
 			continue
 		}

@@ -185,7 +185,7 @@ func (cl *simCluster) readDirectly(w *simWorker) {
 		cl.start(w, &simRead[*Load]{value: load, endIn: s.rng.IntN(100)})
 	}
 	view := p.instances.View()
-	e.loader.offer(p, Offer{View: view, Key: key, Instance: row, Version: view.Lookup(key, false, nil).Version}, (*cache.Table).Load)
+	e.loader.offer(p, Offer{View: view, Key: key, Instance: row, Version: view.Lookup(key).Version}, (*cache.Table).Load)
 }
 
 func (cl *simCluster) start(w *simWorker, r *simRead[*Load]) {

@@ -56,14 +56,14 @@ func (cl *simCluster) follow() {
 
 	key := simKey(s.rng.IntN(s.edge.keys))
 	_, partition, _ := s.Route(concern, key)
-	if found, row := c.View().Lookup(key, false, nil), s.database.rows[concern+"/"+key]; partition == tp.Partition &&
+	if found, row := c.View().Lookup(key), s.database.rows[concern+"/"+key]; partition == tp.Partition &&
 		found.Value == nil && row.GetVersion() > 0 {
 		c.offers = append(c.offers, Offer{View: c.View(), Key: key, Instance: row, Version: found.Version})
 	}
 	if len(c.offers) > 0 {
 		o := c.offers[s.rng.IntN(len(c.offers))]
 		if cl.standbys.offerChecksOff {
-			o.Version = c.View().Lookup(o.Key, false, nil).Version
+			o.Version = c.View().Lookup(o.Key).Version
 		}
 		c.Preload([]Offer{o}, 1<<20)
 	}
@@ -75,7 +75,7 @@ func (cl *simCluster) preload(e *Engine, concern string) {
 	key := simKey(s.rng.IntN(s.edge.keys))
 	if p, row := e.env.ownerOf(concern, key), s.database.rows[concern+"/"+key]; p != nil && row.GetVersion() > 0 {
 		view := p.instances.View()
-		if found := view.Lookup(key, false, nil); found.Value == nil {
+		if found := view.Lookup(key); found.Value == nil {
 			st.offers = append(st.offers, Offer{View: view, Key: key, Instance: row, Version: found.Version})
 		}
 	}
@@ -85,7 +85,7 @@ func (cl *simCluster) preload(e *Engine, concern string) {
 			continue
 		}
 		if st.ownerChecksOff {
-			o.Version = o.View.Lookup(o.Key, false, nil).Version
+			o.Version = o.View.Lookup(o.Key).Version
 		}
 		e.loader.offer(e.env.partitionWith(o.View), o, (*cache.Table).Preload) // unlike Engine.Preload, even if the tiny cache is full
 	}

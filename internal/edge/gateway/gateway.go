@@ -329,6 +329,9 @@ func (s *Gateway) Admission() *admission.Table { return s.calls.Admission.Table 
 // It must be called before Serve.
 func (s *Gateway) SetMembers(cache *memberships.Cache) { s.calls.SetMembers(cache) }
 
+// SetLeasedReader lets generated reads do without a transaction. It must be called before Serve.
+func (s *Gateway) SetLeasedReader(read dispatch.LeasedReader) { s.calls.SetLeasedReader(read) }
+
 // SetAuditor sets the audit log, without which nobody can reveal sensitive fields. It must be called before Serve.
 func (s *Gateway) SetAuditor(audit dispatch.Auditor) { s.calls.SetAuditor(audit) }
 

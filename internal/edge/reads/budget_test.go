@@ -76,8 +76,8 @@ func (h *hidden) Run(ctx context.Context, _ txn.Step) (*txn.Result, error) {
 	return &txn.Result{Version: 1, Value: h.value}, nil
 }
 
-func (h *hidden) read(ctx context.Context, keys int, consistency edgev1.Consistency) error {
-	in := &edgev1.ReadRequest{Concern: "a", Consistency: consistency}
+func (h *hidden) read(ctx context.Context, keys int) error {
+	in := &edgev1.ReadRequest{Concern: "a"}
 	for i := range keys {
 		in.Keys = append(in.Keys, strconv.Itoa(i))
 	}
@@ -92,7 +92,7 @@ func TestMaskingOfReadsStopsAtTheBudget(t *testing.T) {
 		var reads sync.WaitGroup
 		for range 10 {
 			reads.Go(func() {
-				err := h.read(t.Context(), 100, edgev1.Consistency_CONSISTENCY_EVENTUAL)
+				err := h.read(t.Context(), 100)
 				if err == nil || budget.WaitOf(txn.AsError(err)) == 0 {
 					t.Errorf("got %v, want the refusal of a caller who is over budget", err)
 				}
@@ -106,15 +106,16 @@ func TestMaskingOfReadsStopsAtTheBudget(t *testing.T) {
 }
 
 func TestReadIsChargedForBytesThatItsCallerDoesNotGet(t *testing.T) {
-	for _, consistency := range []edgev1.Consistency{edgev1.Consistency_CONSISTENCY_EVENTUAL, 0} {
+	for _, inTransactions := range []bool{false, true} {
 		for _, timeout := range []time.Duration{time.Millisecond, time.Minute} {
 			synctest.Test(t, func(t *testing.T) {
 				h := newHidden(t, 1_000_000, 0)
+				h.service.cfg.TransactionsOnly = inTransactions
 				ctx, cancel := context.WithTimeout(t.Context(), timeout)
 				defer cancel()
-				_ = h.read(ctx, 10, consistency) // it may be too late
+				_ = h.read(ctx, 10) // it may be too late
 				if used := h.account.Used(); used != 25 {
-					t.Errorf("%v, timeout %v: 10 MB have used %d%% of the budget, want 25%%", consistency, timeout, used)
+					t.Errorf("transactions %v, timeout %v: 10 MB have used %d%% of the budget, want 25%%", inTransactions, timeout, used)
 				}
 			})
 		}
@@ -126,7 +127,7 @@ func TestReadThatIsJustWithinTheBudgetSucceeds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHidden(t, 5000, 100*time.Microsecond)
 		h.account.Charge(time.Hour)
-		if err := h.read(t.Context(), 100, edgev1.Consistency_CONSISTENCY_EVENTUAL); err != nil {
+		if err := h.read(t.Context(), 100); err != nil {
 			t.Error(err)
 		}
 	})

@@ -14,15 +14,12 @@ import (
 )
 
 // current is a memberships.Source that prefers direct reads.
-//
-// They have a full session, so an owner refuses the instances that have a write intent, and those are read through the log. An
-// EVENTUAL read would return the old value for as long as the marker of an acknowledged transaction is delayed.
 func (s *Service) current(ctx context.Context, concern string, keys []string, each func(string, *rkcyv1.Instance)) {
 	var chunks sync.WaitGroup
 	defer chunks.Wait()
 	for some := range slices.Chunk(keys, s.cfg.MaxKeys) {
 		chunks.Go(func() {
-			read := tunnel.Read{Concern: concern, Keys: some, Session: true, After: make([]txn.ID, s.cfg.MaxAfter)}
+			read := tunnel.Read{Concern: concern, Keys: some}
 			Linearizable(s.cfg.Runner)(ctx, concern, s.readDirectly(ctx, read, each), each)
 		})
 	}

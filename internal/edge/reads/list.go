@@ -2,6 +2,7 @@ package reads
 
 import (
 	"context"
+	"strings"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
@@ -88,4 +89,32 @@ func (s *Service) list(ctx context.Context, in *edgev1.ListRequest) (*edgev1.Lis
 		return nil, err
 	}
 	return out, nil
+}
+
+// maxIDs exceeds the number of valid IDs that fit into a request. A request of commas would yield 30 times as many.
+const maxIDs = 1 << 15
+
+// splitIDs splits comma-separated transaction IDs. A response header can list several IDs, and a
+// client may copy it into ListRequest.after unchanged.
+func splitIDs(after []string) (ids []string) {
+	for _, text := range after {
+		for id := range strings.SplitSeq(text, ",") {
+			ids = append(ids, strings.TrimSpace(id))
+			if len(ids) == maxIDs {
+				return append(ids, "…") // which parseIDs rejects
+			}
+		}
+	}
+	return ids
+}
+
+func parseIDs(after []string) (ids []txn.ID, err error) {
+	for _, text := range after {
+		id, err := txn.ParseID(text)
+		if err != nil {
+			return nil, txn.Errorf(errcode.InvalidArgument, "field \"after\": %s", txn.AsError(err).Message)
+		}
+		ids = append(ids, id)
+	}
+	return ids, nil
 }

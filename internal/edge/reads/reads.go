@@ -1,8 +1,8 @@
-// Package reads implements the edge's ReadService.
+// Package reads implements the edge's ReadService, and the leased reads of generated methods.
 //
-// A SESSION or EVENTUAL read goes directly to the processor that owns the instance, on this node or
-// through the tunnel. Every other read, and every key whose owner cannot serve it, runs as a
-// transaction through the log, which satisfies any consistency level. Lists come from the primary
+// A read goes directly to the processor that owns the instance, on this node or
+// through the tunnel. Every key whose owner cannot serve it is read in a
+// transaction through the log, with the same guarantee. Lists come from the primary
 // database. For an end user, the service applies the Concern's visibility rule to every result.
 //
 // The package must not depend on Kafka, the processor or the database driver.
@@ -56,8 +56,8 @@ type Config struct {
 	Rules *access.Rules
 	// MaxKeys limits the keys in a request.
 	MaxKeys int
-	// MaxAfter limits the number of transaction IDs in ReadRequest.after.
-	MaxAfter int
+	// TransactionsOnly keeps clients' reads from relying on leases.
+	TransactionsOnly bool
 	// Runner runs reads through the log.
 	Runner txn.Runner
 	// Local reads from the local processor. It returns no answers if there is no processor for the
@@ -186,7 +186,7 @@ func (s *Service) read(ctx context.Context, in *edgev1.ReadRequest, read tunnel.
 	for i, key := range read.Keys {
 		out.Results[i] = &edgev1.ReadResult{Key: key, ThroughLog: true}
 	}
-	if read.Session || in.GetConsistency() == edgev1.Consistency_CONSISTENCY_EVENTUAL {
+	if !s.cfg.TransactionsOnly {
 		if err := s.readLocal(ctx, read, out); err != nil {
 			return nil, err
 		}
@@ -208,57 +208,13 @@ func (s *Service) read(ctx context.Context, in *edgev1.ReadRequest, read tunnel.
 }
 
 func (s *Service) parseRead(in *edgev1.ReadRequest) (read tunnel.Read, err error) {
-	after := splitIDs(in.GetAfter())
-	session := in.GetConsistency() == edgev1.Consistency_CONSISTENCY_SESSION
 	switch {
 	case s.cfg.Types[in.GetConcern()] == "":
 		return read, s.errUnreadable(in.GetConcern())
 	case len(in.GetKeys()) == 0 || len(in.GetKeys()) > s.cfg.MaxKeys:
 		return read, txn.Errorf(errcode.InvalidArgument, "the read has %d keys; it must have 1 to %d", len(in.GetKeys()), s.cfg.MaxKeys)
-	case edgev1.Consistency_name[int32(in.GetConsistency())] == "":
-		return read, txn.Errorf(errcode.InvalidArgument, "unknown consistency %d; use a value of the Consistency enum", in.GetConsistency())
-	case len(after) > 0 && !session:
-		return read, txn.Errorf(errcode.InvalidArgument, "the field after requires consistency SESSION")
-	case in.GetRedirect() && !session && in.GetConsistency() != edgev1.Consistency_CONSISTENCY_EVENTUAL:
-		return read, txn.Errorf(errcode.InvalidArgument,
-			"redirect requires consistency SESSION or EVENTUAL; other reads need no redirect, because any edge can serve them")
-	case len(in.GetAfter()) > s.cfg.MaxAfter:
-		return read, txn.Errorf(errcode.InvalidArgument, "the field after lists %d transactions; at most %d are allowed",
-			len(in.GetAfter()), s.cfg.MaxAfter)
-	case len(after) > s.cfg.MaxAfter:
-		after = after[len(after)-s.cfg.MaxAfter:]
 	}
-	read = tunnel.Read{Concern: in.GetConcern(), Keys: in.GetKeys(), Session: session}
-	read.After, err = parseIDs(after)
-	return read, err
-}
-
-// maxIDs exceeds the number of valid IDs that fit into a request. A request of commas would yield 30 times as many.
-const maxIDs = 1 << 15
-
-// splitIDs splits comma-separated transaction IDs. A response header can list several IDs, and a
-// client may copy it into ReadRequest.after unchanged.
-func splitIDs(after []string) (ids []string) {
-	for _, text := range after {
-		for id := range strings.SplitSeq(text, ",") {
-			ids = append(ids, strings.TrimSpace(id))
-			if len(ids) == maxIDs {
-				return append(ids, "…") // which parseIDs rejects
-			}
-		}
-	}
-	return ids
-}
-
-func parseIDs(after []string) (ids []txn.ID, err error) {
-	for _, text := range after {
-		id, err := txn.ParseID(text)
-		if err != nil {
-			return nil, txn.Errorf(errcode.InvalidArgument, "field \"after\": %s", txn.AsError(err).Message)
-		}
-		ids = append(ids, id)
-	}
-	return ids, nil
+	return tunnel.Read{Concern: in.GetConcern(), Keys: in.GetKeys()}, nil
 }
 
 // readLocal fills in the results for the keys that the local processor owns.

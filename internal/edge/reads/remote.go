@@ -23,8 +23,8 @@ const (
 	// hopDelay is the average delay before a read that an owner rejected is retried. It gives
 	// gossip time to announce the new owner.
 	hopDelay = 20 * time.Millisecond
-	// ownerTimeout is the timeout for a direct read that the owner can serve without waiting. If
-	// the owner takes longer, reading through the log is faster.
+	// ownerTimeout is the timeout for a direct read. If the owner takes longer,
+	// reading through the log is faster.
 	ownerTimeout = time.Second
 )
 
@@ -79,7 +79,6 @@ func (s *Service) readFromOwners(ctx context.Context, r tunnel.Read, missing []i
 					unreachable[o.node] = true
 					return
 				}
-				s.remoteReads.Add(uint64(len(indexes)))
 				for n, a := range answers {
 					if isNotOwner(a.Err) {
 						stale[o] = true
@@ -107,15 +106,18 @@ func (s *Service) callOwner(ctx context.Context, node string, r tunnel.Read, ind
 		keys[n] = r.Keys[i]
 	}
 	r.Keys = keys
-	timeout := ownerTimeout
-	if deadline, ok := ctx.Deadline(); ok && r.Session {
-		// The owner may have to wait before it can serve a session read, so allow more time.
-		// Reserve a quarter of the remaining time for falling back to the log.
-		timeout = max(timeout, time.Until(deadline)*3/4)
-	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	return s.askOwner(ctx, node, r)
+}
+
+// askOwner sends a read to another node.
+func (s *Service) askOwner(ctx context.Context, node string, r tunnel.Read) ([]tunnel.Answer, error) {
+	// After a timeout the tunnel avoids the node, also for writes. A client's own deadline must therefore only cancel the call.
+	call, cancel := context.WithTimeout(context.WithoutCancel(ctx), ownerTimeout)
 	defer cancel()
-	return s.cfg.Peers.Tunnel().Read(ctx, node, r)
+	defer context.AfterFunc(ctx, cancel)()
+	answers, err := s.cfg.Peers.Tunnel().Read(call, node, r)
+	s.remoteReads.Add(uint64(len(answers)))
+	return answers, err
 }
 
 // redirect returns the error that sends a client to the owner of an instance.

@@ -195,10 +195,7 @@ func (c *Client) Read(ctx context.Context, id string, r Read) ([]Answer, error) 
 	if err != nil {
 		return nil, err
 	}
-	in := &edgev1.TunnelReadRequest{Concern: r.Concern, Keys: r.Keys, Session: r.Session}
-	for _, t := range r.After {
-		in.After = append(in.After, t[:])
-	}
+	in := &edgev1.TunnelReadRequest{Concern: r.Concern, Keys: r.Keys, CachedOnly: r.CachedOnly}
 	call, cancel := context.WithCancel(ctx)
 	defer cancel() // releases the stream on an early return
 	stream, err := node.Read(call, in)

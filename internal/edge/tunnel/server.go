@@ -38,10 +38,9 @@ const (
 
 // Read is a request for committed instances. See processor.Read for the fields.
 type Read struct {
-	Concern string
-	Keys    []string
-	Session bool
-	After   []txn.ID
+	Concern    string
+	Keys       []string
+	CachedOnly bool
 }
 
 // Answer is the result for one key: either an instance or an error. The instance has version 0 if
@@ -170,14 +169,7 @@ func (s *Server) intercept(srv any, stream grpc.ServerStream, info *grpc.StreamS
 
 // Read implements edgev1.TunnelServiceServer.
 func (s *Server) Read(in *edgev1.TunnelReadRequest, stream grpc.ServerStreamingServer[edgev1.TunnelReadResponse]) error {
-	r := Read{Concern: in.GetConcern(), Keys: in.GetKeys(), Session: in.GetSession()}
-	for _, raw := range in.GetAfter() {
-		id, err := txnstate.IDFromBytes(raw)
-		if err != nil {
-			return txn.Errorf(errcode.InvalidArgument, "field \"after\": %w", err)
-		}
-		r.After = append(r.After, id)
-	}
+	r := Read{Concern: in.GetConcern(), Keys: in.GetKeys(), CachedOnly: in.GetCachedOnly()}
 	// Time out slightly before the caller does, so that it gets a response and does not back off
 	// from this node.
 	ctx := stream.Context()

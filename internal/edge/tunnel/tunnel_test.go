@@ -102,7 +102,6 @@ func found(keys []string) []Answer {
 // The request and all results arrive intact, even if they exceed gRPC's default limit of 4 MiB.
 func TestRead(t *testing.T) {
 	large := bytes.Repeat([]byte{7}, 1<<20)
-	after := []txn.ID{txn.NewID(), txn.NewID()}
 	var asked Read
 	addr, _ := serve(t, Config{}, fake{read: func(_ context.Context, r Read) ([]Answer, error) {
 		asked = r
@@ -121,11 +120,11 @@ func TestRead(t *testing.T) {
 	d.Store("a", addr)
 	c := dial(t, Config{}, d)
 	keys := []string{"k0", "k1", "k2", "l", "l", "l", "l", "l", "l"}
-	got, err := c.Read(within(t), "a", Read{Concern: "character", Keys: keys, Session: true, After: after})
+	got, err := c.Read(within(t), "a", Read{Concern: "character", Keys: keys, CachedOnly: true})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if fmt.Sprint(asked) != fmt.Sprint(Read{Concern: "character", Keys: keys, Session: true, After: after}) {
+	if fmt.Sprint(asked) != fmt.Sprint(Read{Concern: "character", Keys: keys, CachedOnly: true}) {
 		t.Errorf("asked for %v", asked)
 	}
 	if string(got[0].Instance.GetValue()) != "k0" || got[0].Instance.GetVersion() != 1 || got[2].Instance.GetVersion() != 0 {

@@ -50,11 +50,10 @@ func Options(program, tool *cobra.Command) (string, error) {
 		"The methods of your service are commands under `edge`, as in `rpg edge read player id=brock`. To see what a\n" +
 		"request would do without committing it, replace `edge` with `txn explain`.\n")
 	err := flagTable(&b, program, flagGroup{
-		intro:   "The `edge` commands have the following flags. The last three are only for methods that read.",
+		intro:   "The `edge` commands have the following flags. The last is only for methods that read.",
 		example: "edge read player",
 		names: []string{
-			"edge", "idempotency-key", "async", "wait", "show-etag", "if-match", "if-none-match",
-			"watch", "consistency", "after",
+			"edge", "idempotency-key", "async", "wait", "show-etag", "if-match", "if-none-match", "watch",
 		},
 	})
 	if err != nil {

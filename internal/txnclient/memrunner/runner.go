@@ -159,7 +159,7 @@ func (r *Runner) Put(concern, key string, instance *rkcyv1.Instance) error {
 	if err != nil {
 		return err
 	}
-	if r.engine.View(logrecord.TopicPartition{Topic: topic, Partition: partition}).Lookup(key, false, nil).Value != nil {
+	if r.engine.View(logrecord.TopicPartition{Topic: topic, Partition: partition}).Lookup(key).Value != nil {
 		return txn.Errorf(errcode.FailedPrecondition, "%s %q is already in use", concern, key)
 	}
 	r.state[concern][key] = proto.CloneOf(instance)

@@ -93,10 +93,14 @@ func (g *game) GetTransaction(ctx context.Context, _ *adminv1.GetTransactionRequ
 	return &adminv1.TransactionStatus{}, g.came(ctx)
 }
 
-func (g *game) Read(_ context.Context, in *edgev1.ReadRequest) (*edgev1.ReadResponse, error) {
+func (g *game) List(_ context.Context, in *edgev1.ListRequest) (*edgev1.ListResponse, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.after = in.GetAfter()
+	return &edgev1.ListResponse{}, nil
+}
+
+func (g *game) Read(_ context.Context, in *edgev1.ReadRequest) (*edgev1.ReadResponse, error) {
 	out := &edgev1.ReadResponse{}
 	for _, k := range in.GetKeys() {
 		out.Results = append(out.Results, &edgev1.ReadResult{Key: k, Version: 1})
@@ -360,7 +364,7 @@ func TestCancel(t *testing.T) {
 	}
 }
 
-// A read request lists the transaction IDs from the client's earlier responses.
+// A list request has the transaction IDs from the client's earlier responses.
 func TestSession(t *testing.T) {
 	g := &game{}
 	c := connect(t, serve(t, g))
@@ -373,12 +377,16 @@ func TestSession(t *testing.T) {
 	if err != nil || len(answers) != 2 || answers[0].GetKey() != "69" {
 		t.Fatalf("%v %v", answers, err)
 	}
+	list := &edgev1.ListRequest{Concern: "player"}
+	if _, err := c.List(t.Context(), list); err != nil {
+		t.Fatal(err)
+	}
 	if len(g.after) != 64 || g.after[63] != "txn-of-69" || g.after[0] != "txn-of-6" || !slices.Equal(g.after, c.Session()) {
 		t.Errorf("after %q", g.after)
 	}
 	other := connect(t, serve(t, g))
 	other.Join(c.Session()[:2]...)
-	if _, err := other.Read(t.Context(), "player", "x"); err != nil || len(g.after) != 2 {
+	if _, err := other.List(t.Context(), list); err != nil || len(g.after) != 2 {
 		t.Errorf("%v %q", err, g.after)
 	}
 }

@@ -68,7 +68,7 @@ func (c *Client) readAtOwners(ctx context.Context, in *edgev1.ReadRequest) ([]*e
 
 // part returns a copy of the request that contains only the keys at the listed indexes.
 func part(in *edgev1.ReadRequest, list []int, redirect bool) *edgev1.ReadRequest {
-	out := &edgev1.ReadRequest{Concern: in.GetConcern(), Consistency: in.GetConsistency(), After: in.GetAfter(), Redirect: redirect}
+	out := &edgev1.ReadRequest{Concern: in.GetConcern(), Redirect: redirect}
 	for _, i := range list {
 		out.Keys = append(out.Keys, in.GetKeys()[i])
 	}

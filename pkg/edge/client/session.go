@@ -11,12 +11,11 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// sessionLength is the maximum number of transaction IDs that a read request can list. Dropping
-// older IDs is safe: the server assumes that a full list is truncated, and then makes the read
-// reflect all acknowledged transactions.
+// sessionLength is the number of transaction IDs that a session keeps. Dropping older IDs is safe: a list that reflects
+// a transaction also reflects those that were acknowledged before it.
 const sessionLength = 64
 
-// session holds the IDs of the client's most recent transactions. Read and List send these IDs with their
+// session holds the IDs of the client's most recent transactions. List sends these IDs with its
 // requests, so that the results reflect the client's own writes.
 type session struct {
 	mu  sync.Mutex
@@ -49,7 +48,7 @@ func (s *session) add(id string) {
 }
 
 // Session returns the IDs of the client's most recent transactions, at most 64. Pass them to
-// another client's Join to let it read this client's writes.
+// another client's Join to let it list this client's writes.
 func (c *Client) Session() []string {
 	c.session.mu.Lock()
 	defer c.session.mu.Unlock()
@@ -57,7 +56,7 @@ func (c *Client) Session() []string {
 }
 
 // Join adds transaction IDs, as returned by another client's Session method, to this client's session, so that its
-// later reads reflect those transactions.
+// later lists reflect those transactions.
 func (c *Client) Join(ids ...string) {
 	for _, id := range ids {
 		c.session.add(id)
@@ -65,10 +64,10 @@ func (c *Client) Join(ids ...string) {
 }
 
 // Read returns the committed state of instances, one result per key and in the same order. It
-// normally does not go through the log. The results reflect every transaction whose response the
+// normally does not go through the log. The results reflect every transaction whose response any
 // client has received.
 func (c *Client) Read(ctx context.Context, concern string, keys ...string) ([]*edgev1.ReadResult, error) {
-	in := &edgev1.ReadRequest{Concern: concern, Keys: keys, Consistency: edgev1.Consistency_CONSISTENCY_SESSION, After: c.Session()}
+	in := &edgev1.ReadRequest{Concern: concern, Keys: keys}
 	if c.cfg.AskOwners {
 		return c.readAtOwners(ctx, in)
 	}

@@ -301,7 +301,7 @@ func simulation(tests string, seeds int) call {
 const (
 	leaders   = "leaders|implicit-ack"
 	processes = "kill|log-routing|failpoints|zombie|shop|shop-webhook"
-	members   = "standbys|tunnel-reset|starved|sale|growth|storm|storm-standbys|clocks|upgrade"
+	members   = "standbys|tunnel-reset|frozen-owner|starved|sale|growth|storm|storm-standbys|clocks|upgrade"
 	functions = "sagas|live-queries|function-upgrade|unversioned-upgrade"
 	brokers   = "brokers|broker-disk-full"
 	networks  = "late-append|networks|duplicates"

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"sync"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -22,6 +23,10 @@ type cluster struct {
 	// disturbed is closed once both kinds of fault have occurred: a child process has been killed,
 	// and then a processor has been replaced.
 	disturbed chan struct{}
+
+	// mu guards started, which also has the processors that have stopped.
+	mu      sync.Mutex
+	started []*processor.Processor
 }
 
 // running is a processor that runs in this process.
@@ -42,6 +47,9 @@ func (c *cluster) startInside() error {
 	r := &running{p: p, cancel: cancel, done: make(chan error, 1)}
 	go func() { r.done <- p.Run(ctx) }()
 	c.inside = append(c.inside, r)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.started = append(c.started, p)
 	return nil
 }
 

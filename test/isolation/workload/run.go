@@ -49,6 +49,8 @@ type Config struct {
 	Slots int
 	// LogRouting selects "routing: log". Run then fails if a change lacks its visit in the process topics.
 	LogRouting bool
+	// LeasedReads adds a client that reads from the caches of the processors in this process.
+	LeasedReads bool
 	// Now is the clock of the processors in this process. The default is time.Now.
 	Now func() time.Time
 }
@@ -72,6 +74,8 @@ func (c Config) withDefaults() Config {
 type Stats struct {
 	// Kills counts killed processes, and Moves counts replaced processors.
 	Kills, Moves int
+	// Leased counts the leased reads in the history.
+	Leased int
 	// Engine sums the counters of the processors in this process.
 	Engine engine.Stats
 }
@@ -145,6 +149,14 @@ func Run(ctx context.Context, cfg Config) (h isolation.History, stats Stats, err
 			defer stop()
 			defer context.AfterFunc(base, stop)()
 			return c.run(load, base)
+		})
+	}
+	if cfg.LeasedReads {
+		//nolint:gosec // a fixed seed makes the run reproducible
+		c := &client{id: -1, rng: rand.New(rand.NewPCG(cfg.Seed, 1<<33)), keys: keys, recorder: recorder}
+		g.Go(func() (err error) {
+			stats.Leased, err = c.readLeased(load, cl)
+			return err
 		})
 	}
 	//nolint:gosec // a fixed seed makes the run reproducible

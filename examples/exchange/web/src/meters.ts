@@ -1,4 +1,4 @@
-import { Consistency, type EdgeClient } from "@rocketcycle/client";
+import type { EdgeClient } from "@rocketcycle/client";
 import { ReadService } from "@rocketcycle/client/gen/rkcy/edge/v1/read_pb.js";
 import type { Market } from "./gen/exchange/v1/exchange_pb.js";
 import { byId, units } from "./view.js";
@@ -28,13 +28,10 @@ export async function showMeters(edge: EdgeClient, markets: () => Market[], sign
   }
 }
 
-/**
- * probe returns the milliseconds that a linearizable read of a market takes. That is a transaction which even an anonymous user
- * may run: it queues with the orders, and waits for a commit to the log as they do.
- */
+/** probe returns the milliseconds that a read of a market takes, including the wait for its uncommitted orders. */
 async function probe(edge: EdgeClient, market: string): Promise<number | undefined> {
   performance.clearResourceTimings();
-  const request = { concern: "market", keys: [market], consistency: Consistency.LINEARIZABLE };
+  const request = { concern: "market", keys: [market] };
   const { results } = await edge.service(ReadService).read(request, { timeoutMs: 5000 });
   // The browser's own timing leaves out the time for which the response has waited while the page was drawing.
   await new Promise((resolve) => setTimeout(resolve));

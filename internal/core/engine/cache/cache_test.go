@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -135,27 +134,27 @@ func TestViewShowsOnlyCommittedBatches(t *testing.T) {
 	table.Load("k", first)
 	table.Write("k", InstanceOf(second), 1, 1)
 	table.Write("k", InstanceOf(third), 2, 2)
-	if got := v.Lookup("k", false, nil); !proto.Equal(got.Value, first) || got.Wait != nil {
-		t.Errorf("without a session: %v", got)
+	if got := v.Lookup("k"); !proto.Equal(got.Value, first) || got.Wait != nil {
+		t.Errorf("a lookup: %v", got)
 	}
-	session := v.Lookup("k", true, nil)
-	if session.Wait == nil {
-		t.Error("a session does not wait")
+	read := v.Read("k", &Barrier{})
+	if read.Wait == nil {
+		t.Error("a read does not wait")
 	}
 	table.Commit(1)
 	select {
-	case <-session.Wait:
+	case <-read.Wait:
 	default:
-		t.Error("the commit did not wake the session")
+		t.Error("the commit did not wake the read")
 	}
-	if got := v.Lookup("k", false, nil); !proto.Equal(got.Value, second) {
+	if got := v.Lookup("k"); !proto.Equal(got.Value, second) {
 		t.Errorf("after the first batch: %v", got.Value)
 	}
-	if v.Lookup("k", true, nil).Wait == nil {
-		t.Error("a session does not wait for the second batch")
+	if v.Read("k", &Barrier{}).Wait == nil {
+		t.Error("a read does not wait for the second batch")
 	}
 	table.Commit(2)
-	if got := v.Lookup("k", true, nil); !proto.Equal(got.Value, third) || got.Wait != nil {
+	if got := v.Read("k", &Barrier{}); !proto.Equal(got.Value, third) || got.Wait != nil {
 		t.Errorf("after the second batch: %v", got)
 	}
 	if !v.StillMissing("other", 0) {
@@ -167,30 +166,34 @@ func TestViewShowsOnlyCommittedBatches(t *testing.T) {
 		t.Error("StillMissing is true after an eviction")
 	}
 	v.Close()
-	if got := v.Lookup("k", true, nil); !got.Closed || got.Value != nil {
+	if got := v.Read("k", &Barrier{}); !got.Closed || got.Value != nil {
 		t.Errorf("after Close: %v", got)
 	}
 }
 
-// A session with the maximum number of ids may have dropped older ones, so reading a locked
-// instance is uncertain. The exception is a session whose ids span more than the maximum delay of a
-// marker.
-func TestFullSessionIsUncertain(t *testing.T) {
-	table := newTable()
+// A read waits for the lock and the batches that precede it, but not for their successors, of which there may be no end.
+func TestReadWaitsOnlyForEarlierWrites(t *testing.T) {
+	table, first, second := newTable(), txn.ID{1}, txn.ID{2}
 	table.Load("k", instance(1))
-	table.AddIntent("k", txn.ID{1})
-	for apart, uncertain := range map[time.Duration]bool{time.Millisecond: true, 2 * time.Second: false} {
-		after := make([]txn.ID, MaxSession)
-		for i := range after {
-			ms := time.UnixMilli(1_000_000).Add(time.Duration(i) * apart).UnixMilli()
-			after[i] = txn.ID{0, 0, byte(ms >> 24), byte(ms >> 16), byte(ms >> 8), byte(ms), 2, byte(i)}
+	table.AddIntent("k", first)
+	var b Barrier
+	mustWait := func(reason string) {
+		t.Helper()
+		if got := table.View().Read("k", &b); got.Wait == nil {
+			t.Fatalf("the read does not wait for %s: %+v", reason, got)
 		}
-		if got := table.View().Lookup("k", true, after); got.Uncertain != uncertain || got.Wait != nil {
-			t.Errorf("%v apart: %+v", apart, got)
-		}
-		if table.View().Lookup("k", true, after[1:]).Uncertain {
-			t.Errorf("%v apart: a session with room left is uncertain", apart)
-		}
+	}
+	mustWait("the lock")
+	table.RemoveIntent("k", second)
+	mustWait("the lock after another transaction's marker")
+	table.Write("k", InstanceOf(instance(2)), 1, 1)
+	table.RemoveIntent("k", first)
+	table.AddIntent("k", second)
+	mustWait("the batch that applies the marker")
+	table.Write("k", InstanceOf(instance(3)), 2, 2)
+	table.Commit(1)
+	if got := table.View().Read("k", &b); got.Wait != nil || !proto.Equal(got.Value, instance(2)) {
+		t.Errorf("behind a later lock and a later batch: %+v", got)
 	}
 }
 

@@ -181,8 +181,8 @@ func (m *model) check() {
 	for _, t := range m.tables {
 		unflushed := 0
 		for key, e := range t.entries {
-			got := t.View().Lookup(key, true, nil)
-			if !same(t.Peek(key), e.current) || !same(got.Value, e.committed) || (got.Wait != nil) != (len(e.pending) > 0) {
+			got, waits := t.View().Lookup(key), t.View().Read(key, &Barrier{}).Wait != nil
+			if !same(t.Peek(key), e.current) || !same(got.Value, e.committed) || waits != (len(e.pending) > 0) {
 				m.Fatalf("%q is %v and %+v in the view, want %+v", key, t.Peek(key), got, e)
 			}
 			size := SizeOf(key, e.current)
@@ -263,7 +263,7 @@ func TestViewIsSafeDuringCompaction(t *testing.T) {
 	reader.Go(func() {
 		for i := 0; !stop.Load(); i++ {
 			least := committed.Load()
-			got := table.View().Lookup(strconv.Itoa(i%keys), false, nil).Value
+			got := table.View().Lookup(strconv.Itoa(i % keys)).Value
 			if v := got.GetVersion(); got != nil &&
 				(v < least || v > committed.Load()+1 || !bytes.Equal(got.GetValue(), bytes.Repeat([]byte{byte(v)}, 50))) {
 				t.Errorf("read %v after batch %d", got, least)

@@ -307,9 +307,9 @@ func (t *Table) Release(key string) {
 // IsRetained reports whether an instance is retained.
 func (t *Table) IsRetained(key string) bool { return t.retained[key] > 0 }
 
-// AddIntent records that a transaction has a write intent on an instance. A session read that
-// depends on the transaction blocks until the intent is resolved.
-func (t *Table) AddIntent(key string, id txn.ID) { t.view.addIntent(intent{key, id}) }
+// AddIntent records that a transaction has a write intent on an instance. A direct read that
+// begins meanwhile waits until the intent is resolved.
+func (t *Table) AddIntent(key string, id txn.ID) { t.view.addIntent(key, id) }
 
 // RemoveIntent reverses AddIntent. If the transaction has committed, call Write first.
-func (t *Table) RemoveIntent(key string, id txn.ID) { t.view.removeIntent(intent{key, id}) }
+func (t *Table) RemoveIntent(key string, id txn.ID) { t.view.removeIntent(key, id) }

@@ -1,30 +1,18 @@
 package cache
 
 import (
-	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-const (
-	// MaxSession is the maximum number of transaction ids in a session: the list of its own recent
-	// transactions that a client sends with a direct read, so that the read waits for their writes.
-	MaxSession = 64
-	// sessionSpan is the longest expected delay between a transaction's response and the arrival of its
-	// marker. If the ids in a full session span at least this long, Lookup assumes that older transactions,
-	// which the session no longer lists, have no write intents left.
-	sessionSpan = time.Minute
-)
-
 // View serves direct reads of a partition: it exposes the committed value of each cached instance.
 // It is safe for concurrent use.
 //
-// A view hides uncommitted changes, but tracks which instances have them, so that a session read
-// can wait for the client's own writes. Changes and write intents are recorded before their batch
+// A view hides uncommitted changes, but tracks which instances have them, so that a read
+// can wait for those that a client may have seen. Changes and write intents are recorded before their batch
 // is appended to the journal, and thus before any client can learn of them.
 type View struct {
 	// uses counts the recent runs and direct reads that have used the table; see Table.density.
@@ -35,20 +23,32 @@ type View struct {
 	mu sync.Mutex
 	// table is nil once the view is closed. The table reads its own fields without the lock, because it is the only
 	// writer.
-	table   *Table
-	intents map[intent]struct{}
-	// intentCounts maps an instance key to its number of write intents.
-	intentCounts map[string]int
+	table *Table
+	// intents maps the key of an instance to the holder of its exclusive lock.
+	intents map[string]txn.ID
 	// version increases when an instance leaves the view.
 	version uint64
 	// changed is closed at the next commit or removal of an intent. It is nil if no reader waits.
 	changed chan struct{}
 }
 
-type intent struct {
-	key string
-	id  txn.ID
+// A Barrier is the progress of one read. It records the writes that were under way when the read began. Later ones are
+// concurrent with the read, which would never end on a busy instance if it waited for them too. The zero value belongs to a
+// read that has not begun.
+type Barrier struct {
+	stage barrierStage
+	// holder has the exclusive lock that the read waits for, and batch is the last one whose commit it waits for.
+	holder txn.ID
+	batch  uint64
 }
+
+type barrierStage uint8
+
+const (
+	notBegun barrierStage = iota
+	behindLock
+	behindBatch
+)
 
 // Result is the result of a lookup in a View.
 type Result struct {
@@ -56,12 +56,9 @@ type Result struct {
 	Value *rkcyv1.Instance
 	// Absent is set if Value is nil, but the filter proves that the instance does not exist. No query is then needed.
 	Absent bool
-	// Wait is not nil if a write that the session must see is not committed yet. Repeat the lookup
+	// Wait is not nil if a write that the read must see is not committed yet. No other field is then set. Repeat the read
 	// when it is closed.
 	Wait <-chan struct{}
-	// Uncertain is true if the instance has a write intent that may belong to one of the client's
-	// transactions, whose id was dropped from the session because the session was full.
-	Uncertain bool
 	// Closed is set if the worker no longer serves the partition.
 	Closed bool
 	// Version is the view's version at the time of the lookup. Pass it to StillMissing.
@@ -69,60 +66,79 @@ type Result struct {
 }
 
 func newView(t *Table) *View {
-	return &View{table: t, intents: map[intent]struct{}{}, intentCounts: map[string]int{}}
+	return &View{table: t, intents: map[string]txn.ID{}}
 }
 
-// Lookup returns the committed value of an instance. For a session read, it also sets Result.Wait
-// if the instance has an uncommitted change, or a write intent of one of the listed transactions.
-func (v *View) Lookup(key string, session bool, after []txn.ID) Result {
+// Lookup returns the committed value of an instance, whatever is about to change it.
+func (v *View) Lookup(key string) Result {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+	committed, _ := v.committed(key)
+	return v.result(key, committed)
+}
+
+// Read is like Lookup, but its result reflects every write that any client can have seen before the first call with b.
+// Until it can, it sets Result.Wait.
+func (v *View) Read(key string, b *Barrier) Result {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.table == nil {
+		return v.result(key, nil)
+	}
+	// The holder of an exclusive lock may have committed and responded, while its marker is still in transit.
+	holder, locked := v.intents[key]
+	if locked && b.stage == notBegun {
+		b.stage = behindLock
+		b.holder = holder
+	}
+	if locked && b.stage == behindLock && holder == b.holder {
+		return v.wait()
+	}
+	// A batch responds before the table learns of its commit. The batch is chosen only now, because a marker turns its
+	// intent into an uncommitted change.
 	committed, pending := v.committed(key)
+	if pending != nil && b.stage != behindBatch {
+		b.stage = behindBatch
+		b.batch = v.table.writes[len(v.table.writes)-1].batch
+	}
+	if pending != nil && pending.batch <= b.batch {
+		return v.wait()
+	}
+	return v.result(key, committed)
+}
+
+// result returns the Result for the committed state of an instance, which may be nil. The caller holds mu.
+func (v *View) result(key string, committed item) Result {
 	r := Result{Value: committed.proto(), Version: v.version, Closed: v.table == nil}
 	r.Absent = committed == nil && !r.Closed && v.table.IsAbsent(key)
-	if !session || r.Closed { // an eventual read takes the committed value, whatever is about to change it
-		return r
-	}
-	// A transaction that the client has seen commit may still hold its lock here, because its marker is in transit.
-	for i := 0; i < len(after) && !pending; i++ {
-		_, pending = v.intents[intent{key, after[i]}]
-	}
-	if pending {
-		if v.changed == nil {
-			v.changed = make(chan struct{})
-		}
-		r.Wait = v.changed
-	}
-	// A full session may have dropped the id of the transaction that holds the intent. Waiting is no option, because it
-	// may as well be another client's undecided transaction.
-	mayBeOwn := !pending && len(after) == MaxSession && v.intentCounts[key] > 0
-	r.Uncertain = mayBeOwn && span(after) < sessionSpan
 	return r
 }
 
-// committed returns the committed state of an instance, or nil, and reports whether the instance has an uncommitted
-// change. The caller holds mu.
-func (v *View) committed(key string) (_ item, pending bool) {
+// wait returns the Result of a read that has to wait. The caller holds mu.
+func (v *View) wait() Result {
+	if v.changed == nil {
+		v.changed = make(chan struct{})
+	}
+	return Result{Wait: v.changed}
+}
+
+// committed returns the committed state of an instance and its oldest uncommitted change. Either can be nil. The caller
+// holds mu.
+func (v *View) committed(key string) (_ item, pending *write) {
 	t := v.table
 	if t == nil {
-		return nil, false
+		return nil, nil
 	}
 	id := t.find(key)
 	switch e := t.entries.at(id); {
 	case id == none:
 	case e.pending != 0: // the current state is not in the journal yet, and may never be
-		return t.writes[e.pending-1].before, true
+		pending = &t.writes[e.pending-1]
+		return pending.before, pending
 	case e.visible:
-		return t.arena.item(e.at), false
+		return t.arena.item(e.at), nil
 	}
-	return nil, false
-}
-
-// span returns the time between the oldest and the newest of the transactions, according to the
-// timestamps in their ids.
-func span(ids []txn.ID) time.Duration {
-	byTime := func(a, b txn.ID) int { return a.Time().Compare(b.Time()) }
-	return slices.MaxFunc(ids, byTime).Time().Sub(slices.MinFunc(ids, byTime).Time())
+	return nil, nil
 }
 
 // StillMissing reports whether an instance has stayed out of the view since the lookup that returned
@@ -161,27 +177,19 @@ func (v *View) Closed() bool {
 	return v.table == nil
 }
 
-func (v *View) addIntent(i intent) {
+func (v *View) addIntent(key string, holder txn.ID) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if _, known := v.intents[i]; !known { // a lock is saved again whenever its intent changes
-		v.intents[i] = struct{}{}
-		v.intentCounts[i.key]++
-	}
+	v.intents[key] = holder
 }
 
-func (v *View) removeIntent(i intent) {
+func (v *View) removeIntent(key string, holder txn.ID) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if _, known := v.intents[i]; !known { // a shared lock has none
-		return
+	if current, locked := v.intents[key]; locked && current == holder { // a shared lock has no intent
+		delete(v.intents, key)
+		v.wake()
 	}
-	delete(v.intents, i)
-	v.intentCounts[i.key]--
-	if v.intentCounts[i.key] == 0 {
-		delete(v.intentCounts, i.key)
-	}
-	v.wake()
 }
 
 // wake releases waiting readers. The caller holds mu.

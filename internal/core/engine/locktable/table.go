@@ -253,7 +253,7 @@ func (t *Table) Restore(r *rkcyv1.Lock, sizeOf func(key string, change *rkcyv1.C
 	t.add(l)
 	t.resize(l, sizeOf(l.Key, l.Change))
 	t.entry(l.Key).queue.Grant(Request{Age: l.Age, Write: l.Write})
-	if l.Write { // a session read must wait for it, as under the previous owner
+	if l.Write { // a direct read must wait for it, as under the previous owner
 		t.instances.AddIntent(l.Key, id)
 	}
 }

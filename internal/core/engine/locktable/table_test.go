@@ -8,7 +8,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -50,8 +49,8 @@ func TestRestoredLockKeepsIntentAndBlocks(t *testing.T) {
 	if got := next.Exclusive("a").Intent().GetVersion(); got != 7 || next.BytesOf(id) != 10 || next.Ask(visit(2), "a", false) != Wait {
 		t.Errorf("intent of version %d and %d bytes, or a reader does not wait", got, next.BytesOf(id))
 	}
-	if next.instances.View().Lookup("a", true, []txn.ID{id}).Wait == nil {
-		t.Error("a session does not wait for the intent")
+	if next.instances.View().Read("a", &cache.Barrier{}).Wait == nil {
+		t.Error("a read does not wait for the intent")
 	}
 	if !next.Conflicts(visit(2), "a", false) || next.Conflicts(visit(1), "a", true) {
 		t.Error("the lock must conflict with other transactions, and only with them")

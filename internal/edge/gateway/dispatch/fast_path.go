@@ -61,9 +61,23 @@ func newFastPath(c *Calls, m *Method) *fastPath {
 	return s
 }
 
-// start queues the transaction of an admitted call, and returns the client that the caller must flush. The
+// start begins an admitted call without blocking, and returns the client that the caller must flush. The
 // call then finishes by itself. If the result is nil, nothing was done, and the call needs RunHandler. s may be nil.
 func (s *fastPath) start(r *RequestCtx) *txnsubmit.Client {
+	var request txnsubmit.Request
+	client := s.plan(r, &request)
+	switch {
+	case client == nil:
+	case r.mayLease(): // the read can wait for a lock, or for another node
+		go s.run(r, client, request)
+	default:
+		s.submit(r, client, &request)
+	}
+	return client
+}
+
+// plan fills in the transaction of r, and returns the client for it, or nil if the call needs RunHandler.
+func (s *fastPath) plan(r *RequestCtx, request *txnsubmit.Request) *txnsubmit.Client {
 	if s == nil || r.Submitted != nil || r.hasOptions() || r.Target.masksFor(r.Client.Caller) {
 		return nil
 	}
@@ -71,21 +85,51 @@ func (s *fastPath) start(r *RequestCtx) *txnsubmit.Client {
 		return nil
 	}
 	client, err := s.runner.Client()
-	var request txnsubmit.Request
-	if err != nil || !s.prepare(r, &request) {
+	if err != nil || !s.prepare(r, request) {
 		return nil
 	}
 	if !request.Step.ReadOnly() && client.DelaysWrites() { // the wait needs a goroutine
 		return nil
 	}
+	r.access = request.Step.Access
+	return client
+}
+
+// run finishes r with a leased read if it can, and otherwise sends its transaction. It may block.
+func (s *fastPath) run(r *RequestCtx, client *txnsubmit.Client, request txnsubmit.Request) {
+	if r.mayLease() {
+		if st, done := s.readLeased(r, request.Step); done {
+			s.finish(r, st)
+			return
+		}
+	}
+	s.submit(r, client, &request)
+	client.Flush()
+}
+
+// readLeased sets the response of r from a leased read. If done is false, nothing was done.
+func (s *fastPath) readLeased(r *RequestCtx, step txn.Step) (st *status.Status, done bool) {
+	defer s.invoker.failures.guard(r, &st)
+	done = true // a panic ends the call
+	ctx, cancel := s.invoker.NewContext(r)
+	defer cancel()
+	r.cancelWith(cancel)
+	result, ok := r.Target.leased.read(ctx, step)
+	if ok {
+		st, _ = s.respond(r, s.invoker.visibility.resolverOf(ctx, r), &result, nil)
+	}
+	return st, ok
+}
+
+// submit queues the transaction of r.
+func (s *fastPath) submit(r *RequestCtx, client *txnsubmit.Client, request *txnsubmit.Request) {
 	ctx := context.Background()
 	if r.span != nil {
 		ctx = trace.ContextWithSpan(ctx, r.span)
 	}
-	r.access = request.Step.Access
-	if err := client.Start(ctx, &r.txn, &request, (*waiter)(r)); err != nil {
+	if err := client.Start(ctx, &r.txn, request, (*waiter)(r)); err != nil {
 		(*waiter)(r).Finished(txn.Result{}, err)
-		return client
+		return
 	}
 	r.mu.Lock()
 	// A cancellation that has arrived during Start found no transaction to abandon, so it is applied here.
@@ -95,16 +139,16 @@ func (s *fastPath) start(r *RequestCtx) *txnsubmit.Client {
 	if canceled != nil {
 		r.txn.Abandon(canceled)
 	}
-	return client
 }
 
 // await runs an admitted call on the fast path until it has finished. If it returns false, nothing was done.
 func (s *fastPath) await(r *RequestCtx) bool {
-	client := s.start(r)
+	var request txnsubmit.Request
+	client := s.plan(r, &request)
 	if client == nil {
 		return false
 	}
-	client.Flush()
+	s.run(r, client, request)
 	select {
 	case <-r.finished:
 	case <-r.Conn.Ctx.Done():

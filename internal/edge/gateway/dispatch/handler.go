@@ -83,6 +83,7 @@ func (c *Invoker) callHandler(r *RequestCtx) (st *status.Status) {
 		if err != nil {
 			return nil, err
 		}
+		end = r.withLease(end)
 		return c.withOptions(ctx, r, in, func(ctx context.Context, in any) (any, error) { return c.intercept(ctx, r, in, info, end) })
 	}
 	out, err := r.Target.Unary(r.Target.Impl, ctx, r.decodeRequest, around)

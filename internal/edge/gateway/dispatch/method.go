@@ -67,8 +67,12 @@ type Method struct {
 	maxUserBytes int
 	// notes gets the remedies that the method's refusals of end users lack.
 	notes *staffnote.Log
-	// sensitiveCrud is the built-in command that the method runs, if it does and its instances can have sensitive fields.
+	// sensitiveCrud is like crud, but is set only if the instances can have sensitive fields.
 	sensitiveCrud rkcyv1.Crud
+	// crud is the built-in command that the method runs, if any.
+	crud rkcyv1.Crud
+	// leased is nil unless the method is a generated read.
+	leased LeasedReader
 
 	fastPath    *fastPath // nil if every call needs RunHandler
 	spanOptions []trace.SpanStartOption
@@ -170,6 +174,7 @@ func NewMethod(d protoreflect.MethodDescriptor) (*Method, error) {
 	m.maxUserBytes = int(options.GetMaxRequestBytes())
 	m.ignoresUnknown = httprule.IgnoresUnknown(d)
 	m.TakesPassword = protowalk.HasField(d.Input(), sensitive.Password)
+	m.crud, _ = proto.GetExtension(d.Options(), rkcyv1.E_Crud).(rkcyv1.Crud)
 	m.sensitiveCrud = sensitiveCrud(d)
 	m.Info = &grpc.StreamServerInfo{FullMethod: m.Name, IsClientStream: d.IsStreamingClient(), IsServerStream: d.IsStreamingServer()}
 	m.generated = isGenerated(d)

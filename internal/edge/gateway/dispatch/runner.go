@@ -75,7 +75,8 @@ func (r Runner) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
 	request := LayersFrom(ctx).Request
 	isEarly := request == nil || request.transactions.Add(1) <= maxReportedIDs
 	isOnlyWrite := o != nil && !step.ReadOnly()
-	if isEarly || isOnlyWrite {
+	isLeased := result.ID == txn.ID{}
+	if (isEarly || isOnlyWrite) && !isLeased {
 		setHeader(ctx, TxnIDKey, result.ID.String())
 		if result.Repeated {
 			setHeader(ctx, ReplayedKey, "true")
@@ -101,6 +102,10 @@ func (r Runner) run(ctx context.Context, o *requestOptions, step txn.Step) (resu
 	defer func() { o.effects.end(ctx, step, err) }()
 	if async, ok := r.Runner.(asyncRunner); ok && o.isAsync(ctx, step) {
 		return o.runAsync(ctx, async, step)
+	}
+	leased, _ := ctx.Value(leasedKey{}).(LeasedReader)
+	if result, ok := leased.read(ctx, step); ok {
+		return &result, nil
 	}
 	if o.hasPassword {
 		return r.runWithPassword(ctx, step)

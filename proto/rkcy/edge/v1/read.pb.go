@@ -26,19 +26,17 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Consistency selects the transactions that a read must reflect.
+// Consistency selects the transactions that a list must reflect.
 type Consistency int32
 
 const (
-	// Same as LINEARIZABLE.
+	// SESSION if the request lists transactions, and EVENTUAL otherwise.
 	Consistency_CONSISTENCY_UNSPECIFIED Consistency = 0
-	// The read reflects every transaction whose response any client had received when the read began.
-	// It runs as a transaction through the log.
+	// The list reflects every transaction whose response any client had received when it began.
 	Consistency_CONSISTENCY_LINEARIZABLE Consistency = 1
-	// The read reflects the transactions listed in the request, and every single-visit transaction
-	// whose response any client has received.
+	// The list reflects the transactions listed in the request.
 	Consistency_CONSISTENCY_SESSION Consistency = 2
-	// The read returns a recent committed state, which may be slightly stale.
+	// The list shows a recent committed state, which may be slightly stale.
 	Consistency_CONSISTENCY_EVENTUAL Consistency = 3
 )
 
@@ -89,16 +87,10 @@ type ReadRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
 	// Keys of the instances to read; at most 1000.
-	Keys        []string    `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
-	Consistency Consistency `protobuf:"varint,3,opt,name=consistency,proto3,enum=rkcy.edge.v1.Consistency" json:"consistency,omitempty"`
-	// IDs of up to 64 transactions that the read must reflect, from the rkcy-txn-id response header.
-	// A client with more IDs sends the latest 64. The read still reflects the omitted transactions:
-	// if the list is full, any instance that an unlisted transaction is about to change is read
-	// through the log. Valid only with SESSION.
-	After []string `protobuf:"bytes,4,rep,name=after,proto3" json:"after,omitempty"`
+	Keys []string `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
 	// For an instance that another node owns, return UNAVAILABLE with the owner's addresses in the
 	// details, so that the client can contact the owner directly. By default, the edge forwards the
-	// read or goes through the log. Not valid with LINEARIZABLE.
+	// read or goes through the log.
 	Redirect      bool `protobuf:"varint,5,opt,name=redirect,proto3" json:"redirect,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -144,20 +136,6 @@ func (x *ReadRequest) GetConcern() string {
 func (x *ReadRequest) GetKeys() []string {
 	if x != nil {
 		return x.Keys
-	}
-	return nil
-}
-
-func (x *ReadRequest) GetConsistency() Consistency {
-	if x != nil {
-		return x.Consistency
-	}
-	return Consistency_CONSISTENCY_UNSPECIFIED
-}
-
-func (x *ReadRequest) GetAfter() []string {
-	if x != nil {
-		return x.After
 	}
 	return nil
 }
@@ -221,8 +199,8 @@ type ReadResult struct {
 	Instance *anypb.Any `protobuf:"bytes,3,opt,name=instance,proto3" json:"instance,omitempty"`
 	// Set if the instance could not be read.
 	Error *v1.Error `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`
-	// True if the read ran as a transaction through the log. With SESSION or EVENTUAL, this happens
-	// only if the instance's owner could not serve the read directly. Never set for an end user.
+	// True if the read ran as a transaction through the log, because the instance's owner could not
+	// serve it directly. Never set for an end user.
 	ThroughLog bool `protobuf:"varint,5,opt,name=through_log,json=throughLog,proto3" json:"through_log,omitempty"`
 	// ID of the node that served the read from its cache, if it is not the edge's node. Never set for an
 	// end user.
@@ -321,7 +299,8 @@ type ListRequest struct {
 	// The consistency level. The request waits until the database reflects the transactions that this
 	// level requires. Default: SESSION if the "after" field is set, and EVENTUAL otherwise.
 	Consistency Consistency `protobuf:"varint,6,opt,name=consistency,proto3,enum=rkcy.edge.v1.Consistency" json:"consistency,omitempty"`
-	// Transaction IDs, as in ReadRequest.after, but with no limit on their number.
+	// IDs of the transactions that the list must reflect, from the rkcy-txn-id response header. Valid
+	// only with SESSION.
 	After         []string `protobuf:"bytes,7,rep,name=after,proto3" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -464,12 +443,10 @@ var File_rkcy_edge_v1_read_proto protoreflect.FileDescriptor
 
 const file_rkcy_edge_v1_read_proto_rawDesc = "" +
 	"\n" +
-	"\x17rkcy/edge/v1/read.proto\x12\frkcy.edge.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x19google/protobuf/any.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x11rkcy/v1/txn.proto\"\xaa\x01\n" +
+	"\x17rkcy/edge/v1/read.proto\x12\frkcy.edge.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x19google/protobuf/any.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x11rkcy/v1/txn.proto\"W\n" +
 	"\vReadRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x12\n" +
-	"\x04keys\x18\x02 \x03(\tR\x04keys\x12;\n" +
-	"\vconsistency\x18\x03 \x01(\x0e2\x19.rkcy.edge.v1.ConsistencyR\vconsistency\x12\x14\n" +
-	"\x05after\x18\x04 \x03(\tR\x05after\x12\x1a\n" +
+	"\x04keys\x18\x02 \x03(\tR\x04keys\x12\x1a\n" +
 	"\bredirect\x18\x05 \x01(\bR\bredirect\"B\n" +
 	"\fReadResponse\x122\n" +
 	"\aresults\x18\x01 \x03(\v2\x18.rkcy.edge.v1.ReadResultR\aresults\"\xc5\x01\n" +
@@ -528,21 +505,20 @@ var file_rkcy_edge_v1_read_proto_goTypes = []any{
 	(*v1.Error)(nil),     // 7: rkcy.v1.Error
 }
 var file_rkcy_edge_v1_read_proto_depIdxs = []int32{
-	0, // 0: rkcy.edge.v1.ReadRequest.consistency:type_name -> rkcy.edge.v1.Consistency
-	3, // 1: rkcy.edge.v1.ReadResponse.results:type_name -> rkcy.edge.v1.ReadResult
-	6, // 2: rkcy.edge.v1.ReadResult.instance:type_name -> google.protobuf.Any
-	7, // 3: rkcy.edge.v1.ReadResult.error:type_name -> rkcy.v1.Error
-	0, // 4: rkcy.edge.v1.ListRequest.consistency:type_name -> rkcy.edge.v1.Consistency
-	3, // 5: rkcy.edge.v1.ListResponse.instances:type_name -> rkcy.edge.v1.ReadResult
-	1, // 6: rkcy.edge.v1.ReadService.Read:input_type -> rkcy.edge.v1.ReadRequest
-	4, // 7: rkcy.edge.v1.ReadService.List:input_type -> rkcy.edge.v1.ListRequest
-	2, // 8: rkcy.edge.v1.ReadService.Read:output_type -> rkcy.edge.v1.ReadResponse
-	5, // 9: rkcy.edge.v1.ReadService.List:output_type -> rkcy.edge.v1.ListResponse
-	8, // [8:10] is the sub-list for method output_type
-	6, // [6:8] is the sub-list for method input_type
-	6, // [6:6] is the sub-list for extension type_name
-	6, // [6:6] is the sub-list for extension extendee
-	0, // [0:6] is the sub-list for field type_name
+	3, // 0: rkcy.edge.v1.ReadResponse.results:type_name -> rkcy.edge.v1.ReadResult
+	6, // 1: rkcy.edge.v1.ReadResult.instance:type_name -> google.protobuf.Any
+	7, // 2: rkcy.edge.v1.ReadResult.error:type_name -> rkcy.v1.Error
+	0, // 3: rkcy.edge.v1.ListRequest.consistency:type_name -> rkcy.edge.v1.Consistency
+	3, // 4: rkcy.edge.v1.ListResponse.instances:type_name -> rkcy.edge.v1.ReadResult
+	1, // 5: rkcy.edge.v1.ReadService.Read:input_type -> rkcy.edge.v1.ReadRequest
+	4, // 6: rkcy.edge.v1.ReadService.List:input_type -> rkcy.edge.v1.ListRequest
+	2, // 7: rkcy.edge.v1.ReadService.Read:output_type -> rkcy.edge.v1.ReadResponse
+	5, // 8: rkcy.edge.v1.ReadService.List:output_type -> rkcy.edge.v1.ListResponse
+	7, // [7:9] is the sub-list for method output_type
+	5, // [5:7] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_edge_v1_read_proto_init() }

@@ -32,7 +32,8 @@ const (
 // ReadService reads committed instances of any Concern, many in one call. An end user gets only
 // what the Concern's visibility rule allows; an invisible instance is reported as missing.
 type ReadServiceClient interface {
-	// Returns one result per key, in the same order.
+	// Returns one result per key, in the same order. Each reflects every transaction whose response any
+	// client had received when the read began.
 	Read(ctx context.Context, in *ReadRequest, opts ...grpc.CallOption) (*ReadResponse, error)
 	// Lists the instances of a Concern from the database, a page at a time.
 	List(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (*ListResponse, error)
@@ -73,7 +74,8 @@ func (c *readServiceClient) List(ctx context.Context, in *ListRequest, opts ...g
 // ReadService reads committed instances of any Concern, many in one call. An end user gets only
 // what the Concern's visibility rule allows; an invisible instance is reported as missing.
 type ReadServiceServer interface {
-	// Returns one result per key, in the same order.
+	// Returns one result per key, in the same order. Each reflects every transaction whose response any
+	// client had received when the read began.
 	Read(context.Context, *ReadRequest) (*ReadResponse, error)
 	// Lists the instances of a Concern from the database, a page at a time.
 	List(context.Context, *ListRequest) (*ListResponse, error)

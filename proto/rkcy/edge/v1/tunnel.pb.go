@@ -232,10 +232,8 @@ type TunnelReadRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
 	Keys    []string               `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
-	// Use session consistency; see Consistency.
-	Session bool `protobuf:"varint,3,opt,name=session,proto3" json:"session,omitempty"`
-	// IDs of the transactions that the read must reflect, 16 bytes each.
-	After         [][]byte `protobuf:"bytes,4,rep,name=after,proto3" json:"after,omitempty"`
+	// Refuse the keys that would need a query.
+	CachedOnly    bool `protobuf:"varint,5,opt,name=cached_only,json=cachedOnly,proto3" json:"cached_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -284,18 +282,11 @@ func (x *TunnelReadRequest) GetKeys() []string {
 	return nil
 }
 
-func (x *TunnelReadRequest) GetSession() bool {
+func (x *TunnelReadRequest) GetCachedOnly() bool {
 	if x != nil {
-		return x.Session
+		return x.CachedOnly
 	}
 	return false
-}
-
-func (x *TunnelReadRequest) GetAfter() [][]byte {
-	if x != nil {
-		return x.After
-	}
-	return nil
 }
 
 type TunnelReadResponse struct {
@@ -422,12 +413,12 @@ const file_rkcy_edge_v1_tunnel_proto_rawDesc = "" +
 	"\bsequence\x18\a \x01(\x04R\bsequence\"P\n" +
 	"\x14TunnelSubmitResponse\x12\x1a\n" +
 	"\brejected\x18\x01 \x03(\bR\brejected\x12\x1c\n" +
-	"\tresponses\x18\x02 \x03(\fR\tresponses\"q\n" +
+	"\tresponses\x18\x02 \x03(\fR\tresponses\"b\n" +
 	"\x11TunnelReadRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x12\n" +
-	"\x04keys\x18\x02 \x03(\tR\x04keys\x12\x18\n" +
-	"\asession\x18\x03 \x01(\bR\asession\x12\x14\n" +
-	"\x05after\x18\x04 \x03(\fR\x05after\"N\n" +
+	"\x04keys\x18\x02 \x03(\tR\x04keys\x12\x1f\n" +
+	"\vcached_only\x18\x05 \x01(\bR\n" +
+	"cachedOnly\"N\n" +
 	"\x12TunnelReadResponse\x128\n" +
 	"\aresults\x18\x01 \x03(\v2\x1e.rkcy.edge.v1.TunnelReadResultR\aresults\"}\n" +
 	"\x10TunnelReadResult\x12\x14\n" +

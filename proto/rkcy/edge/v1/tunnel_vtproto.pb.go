@@ -121,20 +121,11 @@ func (m *TunnelReadRequest) CloneVT() *TunnelReadRequest {
 	}
 	r := new(TunnelReadRequest)
 	r.Concern = m.Concern
-	r.Session = m.Session
+	r.CachedOnly = m.CachedOnly
 	if rhs := m.Keys; rhs != nil {
 		tmpContainer := make([]string, len(rhs))
 		copy(tmpContainer, rhs)
 		r.Keys = tmpContainer
-	}
-	if rhs := m.After; rhs != nil {
-		tmpContainer := make([][]byte, len(rhs))
-		for k, v := range rhs {
-			tmpBytes := make([]byte, len(v))
-			copy(tmpBytes, v)
-			tmpContainer[k] = tmpBytes
-		}
-		r.After = tmpContainer
 	}
 	if len(m.unknownFields) > 0 {
 		r.unknownFields = make([]byte, len(m.unknownFields))
@@ -344,17 +335,8 @@ func (this *TunnelReadRequest) EqualVT(that *TunnelReadRequest) bool {
 			return false
 		}
 	}
-	if this.Session != that.Session {
+	if this.CachedOnly != that.CachedOnly {
 		return false
-	}
-	if len(this.After) != len(that.After) {
-		return false
-	}
-	for i, vx := range this.After {
-		vy := that.After[i]
-		if string(vx) != string(vy) {
-			return false
-		}
 	}
 	return string(this.unknownFields) == string(that.unknownFields)
 }
@@ -662,24 +644,15 @@ func (m *TunnelReadRequest) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
-	if len(m.After) > 0 {
-		for iNdEx := len(m.After) - 1; iNdEx >= 0; iNdEx-- {
-			i -= len(m.After[iNdEx])
-			copy(dAtA[i:], m.After[iNdEx])
-			i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.After[iNdEx])))
-			i--
-			dAtA[i] = 0x22
-		}
-	}
-	if m.Session {
+	if m.CachedOnly {
 		i--
-		if m.Session {
+		if m.CachedOnly {
 			dAtA[i] = 1
 		} else {
 			dAtA[i] = 0
 		}
 		i--
-		dAtA[i] = 0x18
+		dAtA[i] = 0x28
 	}
 	if len(m.Keys) > 0 {
 		for iNdEx := len(m.Keys) - 1; iNdEx >= 0; iNdEx-- {
@@ -924,14 +897,8 @@ func (m *TunnelReadRequest) SizeVT() (n int) {
 			n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 		}
 	}
-	if m.Session {
+	if m.CachedOnly {
 		n += 2
-	}
-	if len(m.After) > 0 {
-		for _, b := range m.After {
-			l = len(b)
-			n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
-		}
 	}
 	n += len(m.unknownFields)
 	return n
@@ -1568,9 +1535,9 @@ func (m *TunnelReadRequest) UnmarshalVT(dAtA []byte) error {
 			}
 			m.Keys = append(m.Keys, string(dAtA[iNdEx:postIndex]))
 			iNdEx = postIndex
-		case 3:
+		case 5:
 			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Session", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field CachedOnly", wireType)
 			}
 			var v int
 			for shift := uint(0); ; shift += 7 {
@@ -1587,39 +1554,7 @@ func (m *TunnelReadRequest) UnmarshalVT(dAtA []byte) error {
 					break
 				}
 			}
-			m.Session = bool(v != 0)
-		case 4:
-			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field After", wireType)
-			}
-			var byteLen int
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				byteLen |= int(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			if byteLen < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			postIndex := iNdEx + byteLen
-			if postIndex < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			if postIndex > l {
-				return io.ErrUnexpectedEOF
-			}
-			m.After = append(m.After, make([]byte, postIndex-iNdEx))
-			copy(m.After[len(m.After)-1], dAtA[iNdEx:postIndex])
-			iNdEx = postIndex
+			m.CachedOnly = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

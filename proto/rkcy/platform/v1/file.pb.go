@@ -907,7 +907,10 @@ type Edge struct {
 	Callers []*CallerLimit `protobuf:"bytes,14,rep,name=callers" json:"callers,omitempty"`
 	// Serve the admin API on the edge's addresses too. By default only the portal serves it, so that
 	// it can stay on a private network.
-	AdminApi      *bool `protobuf:"varint,15,opt,name=admin_api,json=adminApi" json:"admin_api,omitempty"`
+	AdminApi *bool `protobuf:"varint,15,opt,name=admin_api,json=adminApi" json:"admin_api,omitempty"`
+	// Serve reads by key from the owner's cache, under its lease. If false, each is a transaction, which
+	// waits for Kafka but does not depend on clocks.
+	LeasedReads   *bool `protobuf:"varint,20,opt,name=leased_reads,json=leasedReads,def=1" json:"leased_reads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -917,6 +920,7 @@ const (
 	Default_Edge_Http        = string("127.0.0.1:11370")
 	Default_Edge_Grpc        = string("127.0.0.1:11371")
 	Default_Edge_MaxInFlight = int32(4096)
+	Default_Edge_LeasedReads = bool(true)
 )
 
 func (x *Edge) Reset() {
@@ -1010,6 +1014,13 @@ func (x *Edge) GetAdminApi() bool {
 		return *x.AdminApi
 	}
 	return false
+}
+
+func (x *Edge) GetLeasedReads() bool {
+	if x != nil && x.LeasedReads != nil {
+		return *x.LeasedReads
+	}
+	return Default_Edge_LeasedReads
 }
 
 // CallerLimit limits a caller's use of each edge.
@@ -1841,7 +1852,7 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\x06Target\x12p\n" +
 	"\x04name\x18\x01 \x01(\tB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,29}:>1 to 30 lower-case letters, digits and hyphens, a letter firstR\x04name\x12\x10\n" +
 	"\x03dsn\x18\x03 \x01(\tR\x03dsn\x125\n" +
-	"\x04role\x18\x04 \x01(\t:\aprimaryB\x18\xf2\x86\x19\x14*\aprimary*\tsecondaryR\x04role\"\x8b\x03\n" +
+	"\x04role\x18\x04 \x01(\t:\aprimaryB\x18\xf2\x86\x19\x14*\aprimary*\tsecondaryR\x04role\"\xb4\x03\n" +
 	"\x04Edge\x12#\n" +
 	"\x04http\x18\x02 \x01(\t:\x0f127.0.0.1:11370R\x04http\x12#\n" +
 	"\x04grpc\x18\x03 \x01(\t:\x0f127.0.0.1:11371R\x04grpc\x12<\n" +
@@ -1851,7 +1862,8 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\x03tls\x18\v \x01(\v2\x15.rkcy.platform.v1.TlsR\x03tls\x12*\n" +
 	"\x04auth\x18\f \x01(\v2\x16.rkcy.platform.v1.AuthR\x04auth\x127\n" +
 	"\acallers\x18\x0e \x03(\v2\x1d.rkcy.platform.v1.CallerLimitR\acallers\x12\x1b\n" +
-	"\tadmin_api\x18\x0f \x01(\bR\badminApi\"\xa7\x03\n" +
+	"\tadmin_api\x18\x0f \x01(\bR\badminApi\x12'\n" +
+	"\fleased_reads\x18\x14 \x01(\b:\x04trueR\vleasedReads\"\xa7\x03\n" +
 	"\vCallerLimit\x12\xe9\x01\n" +
 	"\x06caller\x18\x01 \x01(\tB\xd0\x01\xf2\x86\x19\xcb\x01\b\x012P\\*|(user|anonymous|tenant|jwt|key|certificate|address|schedule|source):\\S(.*\\S)?:u\"*\", or a user, anonymous, tenant, jwt, key, certificate, address, schedule or source, as in \"tenant:acme\" or \"key:*\"R\x06caller\x12&\n" +
 	"\x04rate\x18\x02 \x01(\x05B\x12\xf2\x86\x19\x0e\x12\f1 to 1000000R\x04rate\x12(\n" +

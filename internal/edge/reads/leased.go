@@ -1,0 +1,93 @@
+package reads
+
+import (
+	"context"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
+	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// ReadLeased is a dispatch.LeasedReader. It serves only a cached instance that the caller may see. A transaction reports
+// every error, so no response can tell a hidden instance from a missing one. See docs/design/reads.md#generated-reads.
+func (s *Service) ReadLeased(ctx context.Context, concern, key string) (_ txn.Result, ok bool) {
+	if s.cfg.TransactionsOnly || s.cfg.Types[concern] == "" {
+		return txn.Result{}, false
+	}
+	stored := s.cached(ctx, concern, key)
+	caller, rule := access.CallerFrom(ctx), s.cfg.Rules.Concern(concern)
+	if stored != nil && caller.EndUser && rule.Members != nil {
+		stored, caller = s.withMembership(ctx, concern, key, stored)
+	}
+	if stored == nil {
+		return txn.Result{}, false
+	}
+	result := txn.Result{Value: stored.GetValue(), Version: stored.GetVersion()}
+	if !caller.EndUser {
+		return result, true
+	}
+	instance := rule.Decode(stored.GetValue())
+	switch rule.Level(caller, instance) {
+	case access.Full:
+		return result, true
+	case access.Shared:
+		var err error
+		result.Value, err = codec.Marshal(rule.Mask(instance))
+		return result, err == nil
+	default:
+		return txn.Result{}, false
+	}
+}
+
+// withMembership returns a state of an instance, and the caller with the role that it had in that state's tenant at the
+// same moment. first is the result of an earlier read of the instance. The state is nil if there is no such pair to be had.
+//
+// One read of each is not enough, in either order: the caller would see what was written just after its removal, or what was
+// erased just before it joined. One of the two is therefore read before and after the other, and must not have changed.
+func (s *Service) withMembership(ctx context.Context, concern, key string, first *rkcyv1.Instance) (*rkcyv1.Instance, txn.Caller) {
+	caller, rule := access.CallerFrom(ctx), s.cfg.Rules.Concern(concern)
+	caller.Tenant = rule.TenantOf(rule.Decode(first.GetValue()))
+	memberKey := rule.Members.Key(caller.Tenant, caller.Name)
+	if memberKey == "" { // nobody can be such a member, and the rule may still show the instance
+		caller.Role = ""
+		return first, caller
+	}
+	membership := s.cached(ctx, rule.Members.Concern, memberKey)
+	if membership == nil {
+		return nil, caller
+	}
+	caller.Role = rule.Members.RoleIn(membership)
+	second := s.cached(ctx, concern, key)
+	if second == nil || second.GetVersion() == first.GetVersion() {
+		return second, caller
+	}
+	// A busy instance changes between any two reads, but a membership rarely does.
+	sameTenant := rule.TenantOf(rule.Decode(second.GetValue())) == caller.Tenant
+	if sameTenant && s.cached(ctx, rule.Members.Concern, memberKey).GetVersion() == membership.GetVersion() {
+		return second, caller
+	}
+	return nil, caller
+}
+
+// cached reads an instance from its owner's cache. It returns nil if the instance does not exist, or cannot be read there.
+//
+// A miss is left to a transaction, because the engine combines the loads of many requests into one query, and limits them.
+func (s *Service) cached(ctx context.Context, concern, key string) *rkcyv1.Instance {
+	read := tunnel.Read{Concern: concern, Keys: []string{key}, CachedOnly: true}
+	answers, _ := s.cfg.Local(ctx, read) // after an error there are none
+	if len(answers) == 0 || isNotOwner(answers[0].Err) {
+		owner, _, ok := s.remoteOwner(concern, key)
+		if !ok || owner.Tunnel == "" || s.cfg.Peers.Tunnel() == nil {
+			return nil
+		}
+		answers, _ = s.askOwner(ctx, owner.ID, read)
+	}
+	if len(answers) == 0 || answers[0].Instance.GetVersion() == 0 {
+		return nil
+	}
+	budget.From(ctx).Charge(budget.Bytes(len(answers[0].Instance.GetValue())))
+	return answers[0].Instance
+}
