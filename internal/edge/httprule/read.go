@@ -75,8 +75,10 @@ func (r *Rule) Read(in proto.Message, from Received, mask *Mask) error {
 			}
 		}
 	}
-	if err := runtime.PopulateQueryParameters(in, query, utilities.NewDoubleArray(bound)); err != nil {
-		return txn.Errorf(errcode.InvalidArgument, "%s", err)
+	if len(query) > 0 { // building the filter costs more than the rest of a simple request
+		if err := runtime.PopulateQueryParameters(in, query, utilities.NewDoubleArray(bound)); err != nil {
+			return txn.Errorf(errcode.InvalidArgument, "%s", err)
+		}
 	}
 	if err := apijson.CheckNumbers(in); err != nil {
 		return txn.Errorf(errcode.InvalidArgument, "%s", err)

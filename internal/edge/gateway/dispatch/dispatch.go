@@ -419,7 +419,7 @@ func (c *Calls) serveStream(conn *ConnCtx, m *Method, stream grpc.ServerStream, 
 func (c *Calls) ServeWeb(
 	ctx context.Context, request *http.Request, m *Method, codec frame.Codec, body []byte, decode func(any) error,
 ) *RequestCtx {
-	conn := HTTPConn(ctx, "", codec, request, nil)
+	conn := webConn(ctx, codec, request)
 	conn.Header, conn.Enclosed = MetadataOf(request.Header, true), true
 	conn.written = request.Context()
 	r := &RequestCtx{Conn: conn, Target: m, Body: body, Decode: decode, finished: make(chan struct{})}

@@ -184,6 +184,9 @@ func (g *Handler) respondEarly(w http.ResponseWriter, r *http.Request, respond f
 
 // readBody reads the request body, or the beginning of a streamed one, and fails if it exceeds its limit.
 func (g *Handler) readBody(w http.ResponseWriter, r *http.Request, maxStreamed int64) (body []byte, rest io.Reader, _ *status.Status) {
+	if r.Body == http.NoBody { // saves every GET a buffer
+		return nil, nil, nil
+	}
 	limit := cmp.Or(maxStreamed, int64(g.Config.MaxRequestBytes))
 	if r.ContentLength > limit {
 		return nil, nil, rpcstatus.TooLarge(limit)
