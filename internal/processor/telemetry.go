@@ -145,6 +145,9 @@ func (r *stepRecorder) observer() engine.Observer {
 // much as running a small transaction, so large batches are sampled.
 const measuredPerBatch = 8
 
+// measuredPerRun is how many commands of a function's run are measured. Measuring a read costs more than running it.
+const measuredPerRun = 64
+
 // measures reports whether the execution that a visit begins is to be measured. Traced ones always are.
 func (r *stepRecorder) measures(v *rkcyv1.Visit) bool {
 	r.runs++
@@ -158,11 +161,13 @@ func (r *stepRecorder) isTraced(v *rkcyv1.Visit) bool {
 
 // Started implements engine.Observer.
 func (r *stepRecorder) Started(v *rkcyv1.Visit) {
-	// The outermost execution decides for those within it, so that a function is measured with all its commands or not
-	// at all.
+	// The outermost execution decides for those within it, so that a function is measured with its commands or not at
+	// all.
 	skip := r.skipped > 0
 	if !skip && len(r.running) == 0 {
 		skip = !r.measures(v)
+	} else if !skip {
+		skip = len(r.building.steps)-r.running[0].index >= measuredPerRun && !r.isTraced(v)
 	}
 	if skip {
 		r.skipped++

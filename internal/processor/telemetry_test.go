@@ -300,6 +300,22 @@ func (r *rig) startWith(change func(*Config)) (*Processor, func()) {
 	return p, stop
 }
 
+func TestOnlyTheFirstCommandsOfAFunctionAreMeasured(t *testing.T) {
+	r, command := testRecorder(t, nil)
+	run := engine.Execution{Visit: command.Visit, Step: &rkcyv1.Step{Function: txnfunc.ListName}}
+	for range 2 {
+		r.Started(run.Visit)
+		for range 1000 {
+			r.Started(run.Visit)
+			r.Finished(command)
+		}
+		r.Finished(run)
+	}
+	if got, want := len(r.take().steps), 2*(1+measuredPerRun); got != want {
+		t.Errorf("%d steps were measured, want %d", got, want)
+	}
+}
+
 func TestLargeBatchesAreSampled(t *testing.T) {
 	r, command := testRecorder(t, nil)
 	run := engine.Execution{Visit: command.Visit, Step: &rkcyv1.Step{Function: txnfunc.ListName}}

@@ -199,19 +199,42 @@ func (r indexRange[K, M, B]) Keys() txn.Future[[]K] {
 
 func (r indexRange[K, M, B]) All() iter.Seq2[M, error] {
 	return func(yield func(M, error) bool) {
-		if err := r.iterate(1, func(m M) bool { return yield(m, nil) }); err != nil {
+		if err := r.iterate(func(m M) bool { return yield(m, nil) }); err != nil {
 			var none M
 			yield(none, err)
 		}
 	}
 }
 
-func (r indexRange[K, M, B]) List() (all []M, _ error) {
-	err := r.iterate(r.limit, func(m M) bool {
-		all = append(all, m)
-		return true
-	})
-	return all, err
+// List is simpler than All, because no code of the function runs between its calls.
+func (r indexRange[K, M, B]) List() ([]M, error) {
+	r.tx.Writes(r.source.Concern, math.MaxInt) // for its effect: it fails a saga
+	found, err := r.scan(r.limit)()
+	keys := found.GetKeys()
+	if err != nil || len(keys) == 0 {
+		return nil, err
+	}
+	reads := make([]txn.Future[M], len(keys))
+	for i, key := range keys {
+		reads[i] = txn.Call(r.tx, r.source.Read(key))
+	}
+	all := make([]M, len(keys))
+	for i, key := range keys {
+		all[i], err = r.source.get(reads[i], key)
+		if err != nil {
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+// get returns the result of reading an instance that the index lists.
+func (s *Source[K, M]) get(read txn.Future[M], key string) (M, error) {
+	instance, err := read.Get()
+	if err != nil && txn.CodeOf(err) == errcode.NotFound {
+		err = txn.Errorf(errcode.DataLoss, "index %s lists %s %q, which does not exist", s.Index, s.Concern, key)
+	}
+	return instance, err
 }
 
 func (r indexRange[K, M, B]) First() (M, error) { return r.At(0) }
@@ -252,11 +275,11 @@ func (r indexRange[K, M, B]) Rank(key K) (int, error) {
 	return rank, nil
 }
 
-// iterate scans and reads a batch of instances at a time, beginning with the given number.
-func (r indexRange[K, M, B]) iterate(batch int, yield func(M) bool) error {
+// iterate scans and reads a batch of instances at a time, beginning with one.
+func (r indexRange[K, M, B]) iterate(yield func(M) bool) error {
 	_, calls := r.tx.Writes(r.source.Concern, math.MaxInt)
 	seen := map[string]bool{}
-	for {
+	for batch := 1; ; {
 		found, err := r.scan(batch)()
 		if err != nil {
 			return err
@@ -273,11 +296,7 @@ func (r indexRange[K, M, B]) iterate(batch int, yield func(M) bool) error {
 			if seen[keys[taken]] {
 				continue
 			}
-			instance, err := reads[taken].Get()
-			if txn.CodeOf(err) == errcode.NotFound {
-				return txn.Errorf(errcode.DataLoss, "index %s lists %s %q, which does not exist",
-					r.source.Index, r.source.Concern, keys[taken])
-			}
+			instance, err := r.source.get(reads[taken], keys[taken])
 			if err != nil || !yield(instance) {
 				return err
 			}

@@ -18,6 +18,12 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
+// ReturnsStored implements modelapi.Command.
+func (c *Command) ReturnsStored(s *rkcyv1.Step) bool {
+	unchecked := !s.GetAsCaller() && s.GetPrecondition() == nil
+	return c.Name == txn.CommandRead && unchecked && !c.concern.Definition.Mapping.InsertOnly
+}
+
 // Execute implements modelapi.Command. It checks the caller's rights and the precondition, and then runs the command.
 func (c *Command) Execute(call *modelapi.Call, out *modelapi.Effect) (abort *txn.Error) {
 	s, v, step, w := c.concern, call.Visit, call.Step, call.Instance

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -241,10 +242,7 @@ func (s *Concern) scanList(call *modelapi.Call) (*rkcyv1.IndexKeys, error) {
 	if in.GetDescending() {
 		slices.Reverse(entries)
 	}
-	out.Keys, out.Orders = make([]string, len(entries)), make([][]byte, len(entries))
-	for i, e := range entries {
-		out.Keys[i], out.Orders[i] = string(e.Key), e.Order
-	}
+	out.Keys, out.Orders = splitEntries(entries)
 	ahead := min(out.GetCount()-n, readAheadEntries)
 	if n == 0 || ahead == 0 {
 		return out, err
@@ -260,6 +258,23 @@ func (s *Concern) scanList(call *modelapi.Call) (*rkcyv1.IndexKeys, error) {
 		s.readAhead(call, first+n, first+n+ahead)
 	}
 	return out, err
+}
+
+// splitEntries returns the keys and the sort keys of entries. The keys share one allocation.
+func splitEntries(entries []indextree.Entry) (keys []string, orders [][]byte) {
+	var size int
+	for _, e := range entries {
+		size += len(e.Key)
+	}
+	var all strings.Builder
+	all.Grow(size)
+	keys, orders = make([]string, len(entries)), make([][]byte, len(entries))
+	for i, e := range entries {
+		from := all.Len()
+		all.Write(e.Key)
+		keys[i], orders[i] = all.String()[from:], e.Order
+	}
+	return keys, orders
 }
 
 // readAhead starts to load the instances in a range of ranks of the call's list, or else the pages that list them. It

@@ -115,7 +115,9 @@ func TestAllocationBudget(t *testing.T) {
 		warmup, n      int
 		objects, bytes uint64
 	}{
-		"trade":     {rpgTrades(0), 5000, 5000, 66, 5 << 10},
+		"trade": {rpgTrades(0), 5000, 5000, 66, 5 << 10},
+		// Four objects for each seat: the key from the index, and the message with its two strings. The fifth is the payload.
+		"seat map":  {seatMaps(), 5, 20, 5300, 600 << 10},
 		"new order": {newOrders(), 500, 500, 1200, 100 << 10},
 	} {
 		var before, after runtime.MemStats

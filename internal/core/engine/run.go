@@ -52,6 +52,9 @@ type run struct {
 	entries, opened []*entry
 	// byName indexes entries if there are more than maxLinearEntries.
 	byName map[instanceName]*entry
+	// plainReads lists the calls that have run without an entry. There are none unless mayReadPlainly is true.
+	plainReads     []plainRead
+	mayReadPlainly bool
 	// outstanding counts the steps without a result.
 	outstanding int
 	// failed is set if a call has failed since the function last ran.
@@ -80,6 +83,7 @@ type spareMemory struct {
 	steps           []*rkcyv1.Step
 	entries, opened []*entry
 	byName          map[instanceName]*entry
+	plainReads      []plainRead
 }
 
 type instanceName struct{ concern, key string }
@@ -123,8 +127,9 @@ func (x *executor) newRun(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step, kind
 	*r = run{
 		x: &x.parts, p: p, v: v, unit: unit, isolated: kind.Isolated, target: kind.Needed,
 		resumed: len(v.GetSteps()) > 0, callBytes: txnstate.CallsSize(v), maxCallBytes: x.env.cfg.sizeLimit(v),
-		spare: spare, entries: spare.entries, opened: spare.opened,
+		spare: spare, entries: spare.entries, opened: spare.opened, plainReads: spare.plainReads,
 	}
+	r.mayReadPlainly = r.allowsPlainReads()
 	x.runner.arena.Reset()
 	x.env.cache.BeginRun()
 	if !r.resumed { // most transactions end in their first run, so their steps need no memory of their own
@@ -156,6 +161,8 @@ func (r *run) recycle() spareMemory {
 		s.byName = map[instanceName]*entry{}
 	}
 	clear(s.byName)
+	clear(r.plainReads)
+	s.plainReads = r.plainReads[:0] // txnlimit.MaxSteps bounds its size
 	return s
 }
 
@@ -301,7 +308,15 @@ func (r *run) addCall(s *rkcyv1.Step) error {
 		return txnfunc.ErrSuspended
 	}
 	forcesReplay := r.x.env.cfg.StrictReplay && len(r.v.GetSteps()) < strictCalls
-	if err := r.add(s, !forcesReplay); err != nil { // a nil *txn.Error would become an error that is not nil
+	var done bool
+	var err *txn.Error
+	if !forcesReplay {
+		done, err = r.readPlainly(s)
+	}
+	if !done {
+		err = r.add(s, !forcesReplay)
+	}
+	if err != nil { // a nil *txn.Error would become an error that is not nil
 		return err
 	}
 	return nil
@@ -341,7 +356,9 @@ func (r *run) add(s *rkcyv1.Step, now bool) *txn.Error {
 
 func (r *run) record(s *rkcyv1.Step) *txn.Error {
 	r.v.Steps = append(r.v.Steps, s)
-	r.outstanding++
+	if s.GetResult() == nil {
+		r.outstanding++
+	}
 	return r.grow(txnstate.StepSize(s))
 }
 
@@ -489,6 +506,11 @@ func (r *run) entryOf(s *rkcyv1.Step) (*entry, *txn.Error) {
 		}
 		part = r.x.env.reach(r.v, r.p, r.x.env.partition(topic, partition))
 	}
+	return r.newEntry(s, part), nil
+}
+
+// newEntry adds the entry for the instance of s, which is in the given partition.
+func (r *run) newEntry(s *rkcyv1.Step, part *partition) *entry {
 	var e *entry
 	if n := len(r.entries); n < len(r.spare.pool) {
 		e = &r.spare.pool[n]
@@ -506,7 +528,7 @@ func (r *run) entryOf(s *rkcyv1.Step) (*entry, *txn.Error) {
 			r.byName[instanceName{e.first.GetConcern(), e.key}] = e
 		}
 	}
-	return e, nil
+	return e
 }
 
 func (r *run) find(s *rkcyv1.Step) *entry {
@@ -525,7 +547,7 @@ func (r *run) find(s *rkcyv1.Step) *entry {
 func (r *run) canRun(e *entry, s *rkcyv1.Step, write bool) bool {
 	// A run's changes must fit into its batch, so a large transaction continues in the next one. Its first instance is
 	// exempt, or it might never progress. The size of one change is bounded, and sizeLimits allows for it.
-	alone := len(r.opened) == 0 || (len(r.opened) == 1 && r.opened[0] == e)
+	alone := len(r.plainReads) == 0 && (len(r.opened) == 0 || (len(r.opened) == 1 && r.opened[0] == e))
 	hasRoom := alone || r.x.out.hasRoom(r.changeBytes)
 	return hasRoom && r.isAvailable(e, s, write)
 }
@@ -579,7 +601,7 @@ func (r *run) open(e *entry) {
 
 // visits returns the number of instances that the run has visited.
 func (r *run) visits() uint32 {
-	return uint32(len(r.opened)) // the size of a transaction bounds the value
+	return uint32(len(r.opened) + len(r.plainReads)) // the size of a transaction bounds the value
 }
 
 // gather moves the constraints of the run's changes to its visit. They are computed against an instance's committed

@@ -41,7 +41,7 @@ func (r *run) checkTime(s *rkcyv1.Step) *txn.Error {
 	env := r.x.env
 	d := env.cfg.Watchdog
 	// A single command has no second call before which it could be stopped. The watchdog abandons it if it hangs.
-	if d == nil || r.unit.GetFunction() == "" || len(r.entries) == 0 || s.GetOwner() != "" {
+	if d == nil || r.unit.GetFunction() == "" || len(r.entries)+len(r.plainReads) == 0 || s.GetOwner() != "" {
 		return nil
 	}
 	switch nowMs := d.Now().UnixMilli(); {

@@ -26,9 +26,12 @@ func (env *environment) countCommit(r *run) {
 
 // countVisits records the instances that a run has visited.
 func (env *environment) countVisits(r *run) {
-	env.stats.Visits += uint64(len(r.opened))
+	env.stats.Visits += uint64(r.visits())
 	for _, e := range r.opened {
 		env.visited.Add(sketch.Key{Space: e.first.GetConcern(), Name: e.key})
+	}
+	for _, read := range r.plainReads {
+		env.visited.Add(sketch.Key{Space: read.step.GetConcern(), Name: read.step.GetKey()})
 	}
 }
 

@@ -74,6 +74,9 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 	r := x.newRun(p, v, unit, kind)
 	out := x.runTimed(r)
 	x.crashes.endAttempt(out.State != txnfunc.Suspended)
+	if out.State == txnfunc.Suspended {
+		r.openPlainReads()
+	}
 	// Running again is cheaper than making other transactions wait for the database behind our locks.
 	if out.State == txnfunc.Suspended && r.canReload() {
 		x.reload(r)

@@ -13,7 +13,7 @@ import (
 // results and changes never have to be allocated. Everything that an Arena returns is valid until Reset; what outlives
 // the run must be cloned.
 //
-// Its size is fixed, and it falls back to the heap when it is full. So does a nil *Arena.
+// It falls back to the heap when it is full. So does a nil *Arena. Reset then makes room for more messages, up to a limit.
 type Arena struct {
 	steps     slab[rkcyv1.Step]
 	results   slab[rkcyv1.StepResult]
@@ -26,7 +26,9 @@ type Arena struct {
 }
 
 const (
-	slabItems  = 512
+	// A slab begins with room for minSlabItems, and grows up to maxSlabItems.
+	minSlabItems, maxSlabItems = 512, 4096
+
 	arenaBytes = 256 << 10
 )
 
@@ -35,7 +37,7 @@ type slab[T any] struct{ items []T }
 func (s *slab[T]) next() *T {
 	n := len(s.items)
 	if s.items == nil {
-		s.items = make([]T, 0, slabItems)
+		s.items = make([]T, 0, minSlabItems)
 	}
 	if n == cap(s.items) {
 		return new(T)
@@ -46,6 +48,9 @@ func (s *slab[T]) next() *T {
 
 func (s *slab[T]) reset() {
 	clear(s.items)
+	if n := len(s.items); n > 0 && n == cap(s.items) && n < maxSlabItems {
+		s.items = make([]T, 0, 2*n)
+	}
 	s.items = s.items[:0]
 }
 

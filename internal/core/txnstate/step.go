@@ -121,6 +121,8 @@ func (a *Arena) encodePayload(m proto.Message, keepUnknown bool) (encoded proto.
 	switch special := m.(type) {
 	case nil:
 		return nil, nil, nil
+	case *rkcyv1.Empty: // the payload of every read; it has no field to encode or check
+		return m, []byte{}, nil
 	case interface{ PayloadError() error }:
 		return nil, nil, special.PayloadError()
 	case interface{ ScheduledCall() (string, txn.Step) }:

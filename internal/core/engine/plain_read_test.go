@@ -1,0 +1,101 @@
+package engine
+
+import (
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// submitReader submits a function as read-only.
+func (x *table) submitReader(r request, run body) *simTxn {
+	call := x.function(run).Step
+	call.Access = rkcyv1.Access_ACCESS_READ
+	return x.submitCall(r, call)
+}
+
+// create commits instances, which leaves them in the cache.
+func (x *table) create(instances ...string) {
+	for _, at := range instances {
+		x.send(0, at+" Append")
+		x.rest()
+	}
+}
+
+func TestPlainReadsSkipTheHandlerAndTakeNoLock(t *testing.T) {
+	x := newTable(t)
+	x.create("alpha/k0", "alpha/k1")
+	d := &pairedWatchdog{steppedWatchdog: steppedWatchdog{x: x}, t: t}
+	x.engines["alpha"].engine.env.cfg.Watchdog = d
+	before := x.stats("alpha")
+	s := x.submitReader(request{}, lines("alpha/k0 read", "alpha/k1 read"))
+	x.rest()
+	wantCode(t, s, 0)
+	for _, name := range d.names {
+		if name == txn.CommandRead {
+			t.Error("a read has gone through the model")
+		}
+	}
+	if after := x.stats("alpha"); after.Visits-before.Visits != 2 || after.Cache.Hits-before.Cache.Hits != 2 {
+		t.Errorf("got %d visits and %d hits, want 2 of each", after.Visits-before.Visits, after.Cache.Hits-before.Cache.Hits)
+	}
+}
+
+func TestPlainReadsAreLockedWhenTheRunIsSuspended(t *testing.T) {
+	x := newTable(t)
+	x.create("alpha/k0", "alpha/k1", "beta/k0")
+	s := x.submitReader(request{}, lines("alpha/k0 read", "alpha/k1 read", "alpha/k0 read", "beta/k0 read"))
+	x.work("alpha")
+	x.wantLock(s, "alpha/k0", "shared")
+	x.wantLock(s, "alpha/k1", "shared")
+	x.rest()
+	wantCode(t, s, 0)
+	x.wantFree()
+}
+
+func TestPlainReadWaitsForAWriteIntent(t *testing.T) {
+	x := newTable(t)
+	x.create("alpha/k0", "alpha/k1", "beta/k0")
+	writer := x.send(0, "alpha/k1 Append", "beta/k0 Append")
+	x.work("alpha")
+	x.wantLock(writer, "alpha/k1", "intent")
+	var seen int
+	s := x.submitReader(request{}, func(tx txn.Tx) (proto.Message, error) {
+		txn.Call(tx, parseLine(tx.ID(), "alpha/k0 read"))
+		l, err := txn.Call(tx, parseLine(tx.ID(), "alpha/k1 read")).Get()
+		seen = len(l.GetPaths())
+		return &list{}, err
+	})
+	x.work("alpha")
+	x.rest()
+	wantCode(t, s, 0)
+	if seen != 2 {
+		t.Errorf("the reader has seen %d writes, want 2", seen)
+	}
+}
+
+func TestPlainReadsEndAtTheDeadline(t *testing.T) {
+	x := newTable(t)
+	x.create("alpha/k0")
+	x.engines["alpha"].engine.env.cfg.Watchdog = &steppedWatchdog{x: x}
+	var reads int
+	s := x.submitReader(request{timeout: time.Second}, func(tx txn.Tx) (proto.Message, error) {
+		for range 2000 {
+			if _, err := txn.Call(tx, parseLine(tx.ID(), "alpha/k0 read")).Get(); err != nil {
+				return nil, err
+			}
+			reads++
+			x.now = x.now.Add(10 * time.Millisecond)
+		}
+		return &list{}, nil
+	})
+	x.rest()
+	wantCode(t, s, errcode.DeadlineExceeded)
+	if reads > 100+readsPerClock {
+		t.Errorf("%d reads have run", reads)
+	}
+}
