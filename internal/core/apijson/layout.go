@@ -7,23 +7,42 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
 )
 
-const anyName = "google.protobuf.Any"
-
-// layout says how the JSON of a message type differs from what protojson writes. It is immutable.
+// layout holds what the encoder needs to know about a message type. It is immutable.
 type layout struct {
-	members map[string]member // by .proto name
-	// differs is true if the type, or one within it, has a renamed field, a JS_NUMBER or an Any.
-	differs bool
+	name protoreflect.FullName
+	// members lists the fields in the order of their declarations.
+	members                   []member
+	isWellKnown, isExtendable bool
 	// hasNumbers is true if the type, or one within it, has a JS_NUMBER.
 	hasNumbers bool
 }
 
+// member describes a field. Asking its descriptor for each value would take as long as writing the value.
 type member struct {
-	field    protoreflect.FieldDescriptor
-	key      []byte // the name in quotes
+	field protoreflect.FieldDescriptor
+	name  protoreflect.FullName
+	// key is the JSON name in quotes, followed by a colon.
+	key                        string
+	isList, isMap, hasPresence bool
+	// kind, enum and isNumber describe the field's values, also if it is a map.
+	kind     protoreflect.Kind
+	enum     protoreflect.EnumDescriptor
 	isNumber bool
+}
+
+func newMember(fd protoreflect.FieldDescriptor, name string) member {
+	key, _ := json.Marshal(name) // cannot fail for a string
+	values := fd
+	if fd.IsMap() {
+		values = fd.MapValue()
+	}
+	return member{
+		field: fd, name: fd.FullName(), key: string(key) + ":", isList: fd.IsList(), isMap: fd.IsMap(), hasPresence: fd.HasPresence(),
+		kind: values.Kind(), enum: values.Enum(), isNumber: codec.IsJSNumber(values),
+	}
 }
 
 // layouts caches the results of layoutOf.
@@ -33,27 +52,14 @@ func layoutOf(md protoreflect.MessageDescriptor) *layout {
 	if known, ok := layouts.Load(md); ok {
 		return known.(*layout)
 	}
-	l := &layout{members: map[string]member{}}
+	l := &layout{
+		name: md.FullName(), isWellKnown: md.ParentFile().Package() == wellKnown, isExtendable: md.ExtensionRanges().Len() > 0,
+		hasNumbers: protowalk.HasField(md, codec.IsJSNumber),
+	}
 	for i := range md.Fields().Len() {
 		fd := md.Fields().Get(i)
-		key, _ := json.Marshal(Name(fd)) // cannot fail for a string
-		l.members[fd.TextName()] = member{fd, key, codec.IsJSNumber(fd)}
+		l.members = append(l.members, newMember(fd, Name(fd)))
 	}
-	l.inspect(md, map[protoreflect.FullName]bool{})
 	layouts.Store(md, l)
 	return l
-}
-
-// inspect sets the flags of l for md and the types within it, which can be recursive.
-func (l *layout) inspect(md protoreflect.MessageDescriptor, seen map[protoreflect.FullName]bool) {
-	if md == nil || seen[md.FullName()] {
-		return
-	}
-	seen[md.FullName()] = true
-	for i := range md.Fields().Len() {
-		fd := md.Fields().Get(i)
-		l.hasNumbers = l.hasNumbers || codec.IsJSNumber(fd)
-		l.differs = l.differs || l.hasNumbers || Name(fd) != fd.TextName() || md.FullName() == anyName
-		l.inspect(fd.Message(), seen)
-	}
 }

@@ -51,26 +51,32 @@ message Nest {
 }
 message Many { map<string, Nest> by_key = 1; repeated Nest items = 2; }`
 
+func compileFile(t *testing.T, source string) protoreflect.FileDescriptor {
+	t.Helper()
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "sample.proto"), []byte(source), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	request, err := compile.Compile(t.Context(), []string{dir}, "sample.proto")
+	if err != nil {
+		t.Fatal(err)
+	}
+	described := request.GetProtoFile()[len(request.GetProtoFile())-1]
+	described.SourceCodeInfo = nil // as in generated code
+	file, err := protodesc.NewFile(described, protoregistry.GlobalFiles)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return file
+}
+
 var register sync.Once
 
 // parse returns the Nest with the given JSON.
 func parse(t *testing.T, text string) proto.Message {
 	t.Helper()
 	register.Do(func() {
-		dir := t.TempDir()
-		if err := os.WriteFile(filepath.Join(dir, "sample.proto"), []byte(source), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		request, err := compile.Compile(t.Context(), []string{dir}, "sample.proto")
-		if err != nil {
-			t.Fatal(err)
-		}
-		described := request.GetProtoFile()[len(request.GetProtoFile())-1]
-		described.SourceCodeInfo = nil // as in generated code
-		file, err := protodesc.NewFile(described, protoregistry.GlobalFiles)
-		if err != nil {
-			t.Fatal(err)
-		}
+		file := compileFile(t, source)
 		if err := protoregistry.GlobalTypes.RegisterMessage(dynamicpb.NewMessageType(file.Messages().ByName("Nest"))); err != nil {
 			t.Fatal(err)
 		}
