@@ -106,6 +106,7 @@ func (e *edgeRole) openSession(router *topology.Router) (*submit.Session, error)
 		Router: router, Pause: e.member.Pause, InFlight: e.runner.InFlight, MaxInFlight: int(limits.GetMaxInFlight()),
 	}
 	cfg.Client.Capacity = int(limits.GetMaxInFlight())
+	cfg.Client.ShareReads = true
 	cfg.Client.OnThrottle = e.gateway.Admission().Throttle
 	cfg.OnAppend = e.gateway.Admission().ChargeAppend
 	return submit.Open(cfg)

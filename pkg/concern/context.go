@@ -17,7 +17,12 @@ type Context handlerctx.Context
 func (c *Context) inputs() *handlerctx.Inputs { return (*handlerctx.Context)(c).Inputs() }
 
 // TxnID returns the ID of the transaction.
-func (c Context) TxnID() txn.ID { return c.inputs().TxnID }
+func (c Context) TxnID() txn.ID {
+	if tracker := c.inputs().Tracker; tracker != nil {
+		tracker.UsedID()
+	}
+	return c.inputs().TxnID
+}
 
 // Caller returns the authenticated client on whose behalf the transaction runs. It need not own the instance,
 // because a function may call commands on any instance.

@@ -44,20 +44,14 @@ func (t asCaller) Call(s txn.Step) txn.RawFuture {
 	return t.Tx.Call(s)
 }
 
-// RequireRole returns an error if the caller is an end user whose membership, which has the given key, does not exist or
-// has none of the roles. Without roles, any will do.
+// RequireRole returns an error if the caller is an end user whose membership does not exist or has none of the roles. Without
+// roles, any will do. key is that of the membership, with an empty part for the user.
 func RequireRole[R any](tx txn.Tx, concern, key string, roles []R) error {
-	if !tx.Caller().EndUser {
-		return nil
+	result, err := tx.Call(txn.Step{Concern: concern, Key: key, Command: txnctx.CommandRole, Access: rkcyv1.Access_ACCESS_READ}).Get()
+	if err != nil || string(result) == txnctx.Unrestricted {
+		return err
 	}
-	var role string
-	if txnlimit.CheckKey(key) == nil {
-		result, err := tx.Call(txn.Step{Concern: concern, Key: key, Command: txnctx.CommandRole, Access: rkcyv1.Access_ACCESS_READ}).Get()
-		if err != nil {
-			return err
-		}
-		role, _ = txnctx.RolesIn(result)
-	}
+	role, _ := txnctx.RolesIn(result)
 	switch {
 	case role == "":
 		return txn.Errorf(errcode.PermissionDenied, "you are not a member of this tenant")

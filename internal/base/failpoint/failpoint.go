@@ -73,6 +73,8 @@ const (
 	ConsistentCuts Switch = "consistent-cuts"
 	// LiveFirstRun makes a new subscriber of a live query wait for a run that begins after it has subscribed.
 	LiveFirstRun Switch = "live-first-run"
+	// SharedFirstRun makes a plain call wait for a run that begins after it has arrived, instead of joining the one in flight.
+	SharedFirstRun Switch = "shared-first-run"
 	// LiveAbsence makes a live query watch the instances that it has not found.
 	LiveAbsence Switch = "live-absence"
 )

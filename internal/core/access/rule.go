@@ -258,10 +258,15 @@ func (r *Rule) CheckKey(key string) *txn.Error {
 func (r *Rule) Declared() bool { return r.Public || len(r.Owner) > 0 || r.Tenant != nil || r.Custom }
 
 // ShowsAllUsersTheSame reports whether what a signed-in end user sees of an instance cannot depend on who it is.
-func (r *Rule) ShowsAllUsersTheSame() bool {
-	ownersSeeMore := len(r.Owner) > 0 && (!r.Public || len(r.Private) > 0)
-	return r.Tenant == nil && !r.Custom && !ownersSeeMore
+func (r *Rule) ShowsAllUsersTheSame() bool { return r.Tenant == nil && !r.Custom && !r.ownersSeeMore() }
+
+// DependsOnlyOnRole reports whether all members of a tenant who have the same role see the same of its instances.
+func (r *Rule) DependsOnlyOnRole() bool {
+	// Users see their own memberships whatever their role.
+	return r.Members != nil && !r.HoldsMemberships() && !r.Custom && !r.ownersSeeMore()
 }
+
+func (r *Rule) ownersSeeMore() bool { return len(r.Owner) > 0 && (!r.Public || len(r.Private) > 0) }
 
 // OwnersOnly reports whether an end user sees only the instances that name it in an owner field.
 func (r *Rule) OwnersOnly() bool { return len(r.Owner) > 0 && !r.Public }

@@ -116,7 +116,7 @@ func (rs *Rules) FilterResolving(c txn.Caller, resolve Resolver, m proto.Message
 		return rs.Filter(c, m), nil
 	}
 	r := &resolution{resolve: resolve}
-	if m = rs.filterFor(viewer{c, r}, m); r.err != nil {
+	if m = rs.filterFor(viewer{Caller: c, resolution: r}, m); r.err != nil {
 		return nil, r.err
 	}
 	return m, nil
@@ -127,6 +127,8 @@ type viewer struct {
 	txn.Caller
 	// resolution is nil if the caller is the same for all instances.
 	*resolution
+	// decisions, if not nil, records the results of levelOf.
+	decisions *Decisions
 }
 
 type resolution struct {
@@ -139,7 +141,11 @@ func (v viewer) levelOf(rule *Rule, instance proto.Message) Level {
 	if v.resolution != nil && v.err == nil { // after an error, FilterResolving discards the result
 		v.Caller, v.err = v.resolve.Caller(v.Caller, rule, instance)
 	}
-	return rule.Level(v.Caller, instance)
+	level := rule.Level(v.Caller, instance)
+	if v.decisions != nil {
+		v.decisions.add(rule, instance, level)
+	}
+	return level
 }
 
 func (rs *Rules) filterFor(c viewer, m proto.Message) proto.Message {

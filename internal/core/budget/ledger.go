@@ -34,8 +34,8 @@ const (
 	ConnectionPrice = 10 * time.Millisecond
 	// PasswordPrice is for hashing a password.
 	PasswordPrice = 50 * time.Millisecond
-	// RerunPrice is for an edge's part in the rerun of a live query: it submits the run, and then watches what that has read.
-	RerunPrice = 300 * time.Microsecond
+	// FollowPrice is for an edge's part in the rerun of a live query: it submits the run, and then watches what that has read.
+	FollowPrice = 300 * time.Microsecond
 	// UpdatePrice is for waking a subscription and its connection.
 	UpdatePrice = 100 * time.Microsecond
 

@@ -131,7 +131,7 @@ func New(def rkcyimpl.Concern) (*Concern, error) {
 	}
 	if members != nil {
 		s.members = members
-		s.byName[txnctx.CommandRole] = &Command{Name: txnctx.CommandRole, readOnly: true, raw: readRole(members)}
+		s.byName[txnctx.CommandRole] = &Command{Name: txnctx.CommandRole, readOnly: true, raw: s.readRole(members)}
 	}
 	if def.Taken != nil {
 		s.byName[txnstate.CommandInsert], s.byName[txnstate.CommandRemove] = s.byName[txn.CommandCreate], s.byName[txn.CommandDelete]

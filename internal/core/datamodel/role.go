@@ -21,17 +21,54 @@ import (
 
 // readRole returns the implementation of txnctx.CommandRole. It ignores the transaction's own changes, because when an added
 // step runs depends on where the instances are, and the result must not.
-func readRole(members *access.Memberships) func(*modelapi.Call, *modelapi.Effect) error {
+func (s *Concern) readRole(members *access.Memberships) func(*modelapi.Call, *modelapi.Effect) error {
 	return func(call *modelapi.Call, out *modelapi.Effect) error {
-		key := call.Step.GetKey()
+		key, sharer := call.Step.GetKey(), txnstate.SharerOf(call.Step)
+		tenant, user := members.Tenant.In(key), cmp.Or(sharer, call.Visit.GetTxn().GetCallerName())
 		out.Result = []byte{}
-		txnstate.TrackerOf(call.Visit).UsedCaller()
 		// RequireRole joins any two strings. A row with an empty user must not make all anonymous users members.
-		if key == members.Key(members.Tenant.In(key), call.Visit.GetTxn().GetCallerName()) {
-			out.Result = txnctx.RoleResult(members.RoleIn(call.Instance.Committed), txnstate.KeptRole(call.Visit, key))
+		if key != members.Key(tenant, user) {
+			return nil
+		}
+		out.Result = txnctx.RoleResult(members.RoleIn(call.Instance.Committed), txnstate.KeptRole(call.Visit, key))
+		if sharer == "" {
+			out.Steps = s.readsOfSharers(call.Visit, members, key)
 		}
 		return nil
 	}
+}
+
+// maxSharerReads is the number of roles after which a run reads those of its sharers in no further tenant. They then cannot
+// have its result.
+const maxSharerReads = 1024
+
+// readsOfSharers returns the steps that read the roles of v's sharers in the tenant of the caller's membership, which has the
+// given key. They belong to the same transaction, so nobody gets data from before it has joined, or after it has left.
+func (s *Concern) readsOfSharers(v *rkcyv1.Visit, members *access.Memberships, key string) (steps []*rkcyv1.Step) {
+	if len(v.GetTxn().GetSharers()) == 0 {
+		return nil
+	}
+	count := 0
+	for _, earlier := range v.GetSteps() {
+		if earlier.GetCommand() != txnctx.CommandRole {
+			continue
+		}
+		count++
+		isRepeated := earlier.GetKey() == key && earlier.GetResult() != nil
+		if isRepeated || count > maxSharerReads {
+			return nil
+		}
+	}
+	for _, name := range v.GetTxn().GetSharers() {
+		// A name that does not fit the key's column would fail the step, and with it the run.
+		if theirs := members.Key(members.Tenant.In(key), name); theirs != "" && theirs != key && s.rule.CheckKey(theirs) == nil {
+			steps = append(steps, &rkcyv1.Step{
+				Concern: members.Concern, Key: theirs, Command: txnctx.CommandRole, Access: rkcyv1.Access_ACCESS_READ,
+				Payload: []byte(name), Owner: txnstate.OwnerOf(members.Concern, key),
+			})
+		}
+	}
+	return steps
 }
 
 // checkRole returns an error if a call would give a member a role that the enum lacks. That role grants nothing now, but
@@ -75,8 +112,9 @@ func (s *Concern) tenantOf(step *rkcyv1.Step, instance proto.Message) string {
 // known yet, the caller has none, and needs is the step that reads it.
 func (s *Concern) callerAt(v *rkcyv1.Visit, step *rkcyv1.Step, instance proto.Message) (c txn.Caller, needs *rkcyv1.Step) {
 	c = txnstate.CallerOf(v.GetTxn())
-	// Every decision of a rule in a transaction starts here, so no live query can depend on one unnoticed.
-	if c.EndUser && !cmp.Or(s.indexedRule, s.rule).ShowsAllUsersTheSame() {
+	// Every decision of a rule in a transaction starts here, so no shared run can depend on one unnoticed. A role leaves its own
+	// trace, as a step.
+	if rule := cmp.Or(s.indexedRule, s.rule); c.EndUser && !rule.ShowsAllUsersTheSame() && !rule.DependsOnlyOnRole() {
 		txnstate.TrackerOf(v).UsedCaller()
 	}
 	if !s.followsMembers(v) {
@@ -86,6 +124,9 @@ func (s *Concern) callerAt(v *rkcyv1.Visit, step *rkcyv1.Step, instance proto.Me
 	members := cmp.Or(s.indexedRule, s.rule).Members
 	key := members.Key(c.Tenant, c.Name)
 	if key == "" {
+		if c.Tenant != "" && c.Name != "" { // the name is too long for this tenant, but that of another caller may fit
+			txnstate.TrackerOf(v).UsedCaller()
+		}
 		return c, nil
 	}
 	i := slices.IndexFunc(v.GetSteps(), func(s *rkcyv1.Step) bool { return s.GetCommand() == txnctx.CommandRole && s.GetKey() == key })

@@ -25,10 +25,12 @@ type Inputs struct {
 	Tracker Tracker
 }
 
-// A Tracker is told when a handler uses an input that a live query must follow.
+// A Tracker is told when a handler uses an input that a live query must follow, or that limits who may share a run.
 type Tracker interface {
 	// UsedCaller is called when the handler asks for its caller.
 	UsedCaller()
+	// UsedID is called when the handler asks for the id of its transaction.
+	UsedID()
 	// UsedConfig is called with ConfigSet.Position when the handler reads the configuration.
 	UsedConfig(position uint64)
 }

@@ -137,6 +137,10 @@ func (s Set) Run(v *rkcyv1.Visit, host Host) Outcome {
 	if t.unmatched > 0 && s.Find(t.call.GetFunction()) == nil { // another processor has run it, so an upgrade is in progress
 		return Outcome{State: Diverged, Err: t.errMissing(out.Err)}
 	}
+	// A failure ends the transaction at once, but the edge needs the roles of all sharers to know whose failure it is.
+	if out.State == Failed && txnstate.AwaitsSharers(v) {
+		return Outcome{State: Suspended}
+	}
 	if replay && (out.State == Returned || out.State == Failed) {
 		return t.checkScans(v.GetSteps(), out)
 	}

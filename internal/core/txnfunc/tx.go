@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -39,7 +40,7 @@ type instance struct{ concern, key string }
 // tx is one run of a function. It implements txn.Saga.
 type tx struct {
 	txn *rkcyv1.Transaction
-	// tracker is nil unless the function runs as a live query.
+	// tracker is nil unless several callers may share the run.
 	tracker *txnstate.Tracker
 	// call names the function, and holds its request and precondition.
 	call *rkcyv1.Step
@@ -129,7 +130,17 @@ func (t *tx) remember(steps []*rkcyv1.Step) {
 	}
 }
 
-func (t *tx) ID() txn.ID { return txn.ID(t.txn.GetId()) }
+func (t *tx) ID() txn.ID {
+	t.usedID()
+	return txn.ID(t.txn.GetId())
+}
+
+// usedID keeps plain calls from sharing the run, because each expects an id and random numbers of its own.
+func (t *tx) usedID() {
+	if t.tracker != nil && t.owner.admits() {
+		t.tracker.UsedID()
+	}
+}
 
 func (t *tx) Now() time.Time { return time.UnixMilli(t.nowMs).UTC() }
 
@@ -146,11 +157,15 @@ func (t *tx) Caller() txn.Caller {
 
 func (t *tx) Version() int { return t.version }
 
-func (t *tx) RequestKey() string { return txnstate.RequestKey(t.txn) }
+func (t *tx) RequestKey() string {
+	t.usedID()
+	return txnstate.RequestKey(t.txn)
+}
 
 // seed returns 32 bytes that depend only on the transaction's id and secret, the scope and n. They reveal nothing about
 // the secret, or about the result for another n.
 func (t *tx) seed(n uint32) [32]byte {
+	t.usedID()
 	input := append(append(make([]byte, 0, 64), t.txn.GetId()...), t.txn.GetSecret()...)
 	return sha256.Sum256(binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(input, t.scope), n))
 }
@@ -193,7 +208,7 @@ func (t *tx) Rand() *rand.Rand {
 // refuseIfLive stops a live query that asks for randomness. Each run would have another result, and so would reveal every
 // change of what it has read.
 func (t *tx) refuseIfLive(method string) {
-	if t.tracker != nil {
+	if txnstate.IsFollowed(t.txn) {
 		t.stop(Invalid, txn.Errorf(errcode.FailedPrecondition,
 			"function %s cannot be a live query, because it uses %s; pass a seed or a key in the request, or call it without subscribing",
 			t.call.GetFunction(), method).With(txnstate.DetailNotLive, "true"))
@@ -267,6 +282,9 @@ func (t *tx) Call(s txn.Step) txn.RawFuture {
 	}
 	if t.state == Invalid { // the function ignores the error, and may have run out of time already
 		panic(t.stopped)
+	}
+	if s.Command == txnctx.CommandRole {
+		return t.readRole(&s)
 	}
 	return t.begin(&s, nil)
 }
@@ -612,6 +630,7 @@ func (t *tx) subjectVersion() (version uint64) {
 		}
 		switch {
 		case at == instance{} && c.step.GetFunction() == "": // a sleep
+		case at == subject && c.step.GetCommand() == txnctx.CommandRole: // members with the same role have different versions
 		case at == subject && c.step.GetFunction() == "":
 			version = c.step.GetResult().GetVersion()
 		case t.subject == instance{}:

@@ -7,7 +7,6 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -24,19 +23,24 @@ func InstanceHash(concern, key string) uint64 {
 	return 31*xxhash.Sum64String(concern) + xxhash.Sum64String(key)
 }
 
-// IsLive reports whether t is a run of a live query.
+// IsLive reports whether the response to t has a read set: t is a run of a live query, or plain calls share it.
 func IsLive(t *rkcyv1.Transaction) bool { return t.GetLive() != rkcyv1.LiveRun_LIVE_RUN_NONE }
 
 // IsRerun reports whether t is a run of a live query for which no new subscriber waits.
 func IsRerun(t *rkcyv1.Transaction) bool {
-	return IsLive(t) && t.GetLive() != rkcyv1.LiveRun_LIVE_RUN_FIRST
+	return t.GetLive() == rkcyv1.LiveRun_LIVE_RUN_AGAIN || t.GetLive() == rkcyv1.LiveRun_LIVE_RUN_SMALL
+}
+
+// IsFollowed reports whether t is a run of a live query.
+func IsFollowed(t *rkcyv1.Transaction) bool {
+	return IsLive(t) && t.GetLive() != rkcyv1.LiveRun_LIVE_RUN_ONCE
 }
 
 // Tracker notes in a visit the inputs that leave no trace in its steps. It implements handlerctx.Tracker. A nil Tracker notes
 // nothing.
 type Tracker rkcyv1.ReadSet
 
-// TrackerOf returns nil unless v is a run of a live query.
+// TrackerOf returns nil unless the response to v has a read set.
 func TrackerOf(v *rkcyv1.Visit) *Tracker {
 	if !IsLive(v.GetTxn()) {
 		return nil
@@ -51,6 +55,13 @@ func TrackerOf(v *rkcyv1.Visit) *Tracker {
 func (t *Tracker) UsedCaller() {
 	if t != nil {
 		t.Caller = true
+	}
+}
+
+// UsedID notes that the run depends on the id or the secret of its transaction.
+func (t *Tracker) UsedID() {
+	if t != nil {
+		t.Unique = true
 	}
 }
 
@@ -71,7 +82,11 @@ func (t *Tracker) Worked(d time.Duration) {
 // readSetOf returns the read set of the attempt that ends with v. A call counts even if it has failed, because its instance
 // may be created or changed so that it succeeds.
 func readSetOf(v *rkcyv1.Visit) *rkcyv1.ReadSet {
-	out := &rkcyv1.ReadSet{Caller: v.GetReads().GetCaller(), WorkNs: v.GetReads().GetWorkNs()}
+	out := &rkcyv1.ReadSet{Caller: v.GetReads().GetCaller(), Unique: v.GetReads().GetUnique(), WorkNs: v.GetReads().GetWorkNs()}
+	addRoleChecks(out, v)
+	if !IsFollowed(v.GetTxn()) {
+		return out
+	}
 	versions := make(map[uint64]uint64, len(v.GetSteps()))
 	add := func(hash, version uint64) {
 		// An instance that the caller may not see has version 0 in some calls, and two instances can have one hash.
@@ -88,10 +103,6 @@ func readSetOf(v *rkcyv1.Visit) *rkcyv1.ReadSet {
 		add(InstanceHash(s.GetConcern(), s.GetKey()), s.GetResult().GetVersion())
 		if !slices.Contains(out.Concerns, s.GetConcern()) {
 			out.Concerns = append(out.Concerns, s.GetConcern())
-		}
-		if s.GetCommand() == txnctx.CommandRole && s.GetResult() != nil {
-			role, _ := txnctx.RolesIn(s.GetResult().GetValue())
-			out.Roles = append(out.Roles, &rkcyv1.KeptRole{Key: s.GetKey(), Role: role})
 		}
 	}
 	out.Instances = slices.Sorted(maps.Keys(versions))

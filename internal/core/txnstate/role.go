@@ -1,9 +1,12 @@
 package txnstate
 
 import (
+	"cmp"
 	"slices"
+	"strings"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -74,4 +77,55 @@ func findRole(kept []*rkcyv1.KeptRole, key string) string {
 		}
 	}
 	return ""
+}
+
+// SharerOf returns the name of the sharer whose role a step reads, or "" if it is another step.
+func SharerOf(s *rkcyv1.Step) string {
+	if s.GetCommand() != txnctx.CommandRole || s.GetOwner() == "" {
+		return ""
+	}
+	return string(s.GetPayload())
+}
+
+// AwaitsSharers reports whether v has yet to read the role of a sharer.
+func AwaitsSharers(v *rkcyv1.Visit) bool {
+	isOutstanding := func(s *rkcyv1.Step) bool { return s.GetResult() == nil && SharerOf(s) != "" }
+	return len(v.GetTxn().GetSharers()) > 0 && slices.ContainsFunc(v.GetSteps(), isOutstanding)
+}
+
+// addRoleChecks adds the roles that the attempt of v has read to its read set.
+func addRoleChecks(out *rkcyv1.ReadSet, v *rkcyv1.Visit) {
+	checks := map[string]*rkcyv1.RoleCheck{}
+	for _, s := range v.GetSteps() {
+		if s.GetCommand() != txnctx.CommandRole || s.GetResult() == nil {
+			continue
+		}
+		sharer := SharerOf(s)
+		tenant, ok := tenantIn(s.GetKey(), cmp.Or(sharer, v.GetTxn().GetCallerName()))
+		if !ok || s.GetResult().GetError() != nil { // the error may quote the key, which has a user's name
+			out.Caller = true
+			continue
+		}
+		check := checks[tenant]
+		if check == nil {
+			check = &rkcyv1.RoleCheck{Tenant: tenant, Sharers: map[string]string{}}
+			checks[tenant] = check
+			out.Roles = append(out.Roles, check)
+		}
+		if role, _ := txnctx.RolesIn(s.GetResult().GetValue()); sharer == "" {
+			check.Role = role
+		} else {
+			check.Sharers[sharer] = role
+		}
+	}
+	slices.SortFunc(out.Roles, func(a, b *rkcyv1.RoleCheck) int { return strings.Compare(a.GetTenant(), b.GetTenant()) })
+}
+
+// tenantIn returns the tenant in the key of a user's membership, whichever of the two parts it is.
+func tenantIn(key, user string) (tenant string, ok bool) {
+	parts, err := txn.SplitKey(key, 2)
+	if i := slices.Index(parts, user); err == nil && i >= 0 {
+		return parts[1-i], true
+	}
+	return "", false
 }

@@ -34,6 +34,9 @@ func CallsSize(v *rkcyv1.Visit) int {
 	for _, kept := range t.GetKeptRoles() {
 		n += len(kept.GetKey()) + len(kept.GetRole()) + FieldOverhead
 	}
+	for _, name := range t.GetSharers() {
+		n += len(name) + FieldOverhead
+	}
 	if secret := len(t.GetSecret()); secret > 0 {
 		n += secret + FieldOverhead
 	}

@@ -128,16 +128,11 @@ func (h *Hub) Take(feed *changefeed.Feed, batch []logrecord.Record) {
 	}
 }
 
-// join adds a watcher to the query for its call, and starts that if there is none. Unless personal is set, it may be
-// a query that all callers of the same kind share. mu must be held.
-func (h *Hub) join(w *Watcher, step txn.Step, personal bool) {
+// join adds a watcher to the query with the given key, and starts that if there is none. mu must be held.
+func (h *Hub) join(w *Watcher, step txn.Step, key queryKey) {
 	if h.ctx.Err() != nil {
 		w.fail(errStopping())
 		return
-	}
-	key := personalKey(w.call, w.caller)
-	if h.queries[key] == nil && !personal {
-		key = sharedKey(w.call, w.caller)
 	}
 	q := h.queries[key]
 	if q == nil {

@@ -30,7 +30,7 @@ func (r *Result) identify() {
 	}
 	h := sha256.New()
 	for _, role := range r.Roles {
-		_, _ = fmt.Fprintf(h, "%q%q", role.GetKey(), role.GetRole())
+		_, _ = fmt.Fprintf(h, "%q%q", role.GetTenant(), role.GetRole())
 	}
 	_, _ = fmt.Fprintf(h, "%d:", r.Version)
 	_, _ = h.Write(r.Value)

@@ -10,30 +10,11 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
-
-// queryKey identifies the watchers that share their runs.
-type queryKey struct {
-	call callID
-	// caller has only the kind of the callers, unless the query is personal.
-	caller   txn.Caller
-	personal bool
-}
-
-func personalKey(call callID, c txn.Caller) queryKey { return queryKey{call, c, true} }
-
-func sharedKey(call callID, c txn.Caller) queryKey {
-	kind := txn.Caller{EndUser: c.EndUser}
-	if access.IsAnonymous(c) {
-		kind.ID = c.ID
-	}
-	return queryKey{call: call, caller: kind}
-}
 
 // query runs one step for its watchers, one run at a time. It is in one of three states:
 //
@@ -94,7 +75,7 @@ func (q *query) add(w *Watcher) {
 	w.query, w.joined = q, q.begun
 	q.watchers[w] = struct{}{}
 	w.result, w.sum = nil, digest{}
-	if w.answered { // it comes from a query that can no longer be shared, and has not asked for this run
+	if w.answered { // it comes from another query, and has not asked for this run
 		q.invalidate()
 		return
 	}

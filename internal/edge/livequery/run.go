@@ -30,7 +30,8 @@ var errAgain = errors.New("the query has to run again")
 // start describes the moment before a run.
 type start struct {
 	origin
-	time time.Time
+	audience *txnstate.Audience
+	time     time.Time
 	// number counts the runs of the query, including this one.
 	number uint64
 	// position is that of the hub's recent changes, and feeds the result of changefeed.Set.Started.
@@ -58,9 +59,15 @@ func (q *query) run(ctx context.Context, payer *Watcher, why rkcyv1.LiveRun) (er
 			q.markStale()
 		}
 	}()
-	result, reads, err := q.execute(ctx, payer.account, at.origin, why)
+	result, reads, err := q.execute(txnctx.WithSharers(ctx, at.audience.Sharers), payer.account, at.origin, why)
 	if err != nil {
 		return q.handleRefusal(payer, why, err)
+	}
+	if at.audience.MayHaveCaused(result.Failure) {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		q.makePersonal(at.caller)
+		return errAgain
 	}
 	q.publish(at, result, reads)
 	return q.watch(ctx, at, reads)
@@ -78,7 +85,8 @@ func (q *query) begin(payer *Watcher) (_ start, ok bool) {
 	q.stale, q.successor = false, nil
 	q.begun++
 	return start{
-		origin: payer.origin, time: time.Now(), number: q.begun, position: h.watches.position, feeds: h.cfg.Feeds.Started(),
+		origin: payer.origin, audience: q.audience(payer), time: time.Now(), number: q.begun,
+		position: h.watches.position, feeds: h.cfg.Feeds.Started(),
 	}, true
 }
 
@@ -105,9 +113,12 @@ func (q *query) execute(ctx context.Context, payer budget.Account, o origin, why
 		}
 	}
 	if why != rkcyv1.LiveRun_LIVE_RUN_FIRST { // the rate of requests limits first runs
-		payer.ChargeRerun(budget.RerunPrice)
+		payer.ChargeRerun(budget.FollowPrice)
 	}
-	result := &Result{Roles: reads.GetRoles()}
+	result := &Result{}
+	for _, check := range reads.GetRoles() { // without the sharers, whose coming and going does not change the result
+		result.Roles = append(result.Roles, &rkcyv1.RoleCheck{Tenant: check.GetTenant(), Role: check.GetRole()})
+	}
 	if err != nil {
 		// The id differs in each run, and belongs to the payer. A read has no outcome about which to be in doubt.
 		failure := txn.AsError(err).With(errdetail.TxnID, "") // a copy
@@ -165,10 +176,7 @@ func (q *query) publish(at start, result *Result, reads *rkcyv1.ReadSet) {
 	h := q.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	// Without a read set, the edge has refused the request, perhaps for the length of its caller's name.
-	if (reads == nil || reads.GetCaller()) && !q.key.personal {
-		q.makePersonal(at.caller)
-	}
+	q.regroup(at, reads)
 	h.stats.Runs++
 	if q.result != nil && sameOutcome(q.result, result) {
 		h.stats.Unchanged++
@@ -189,7 +197,7 @@ func (q *query) publish(at start, result *Result, reads *rkcyv1.ReadSet) {
 }
 
 // deliver passes a result to the watchers that had joined when the run with the given number began. The others may have seen a
-// later state, at another edge or in a response. hub.mu must be held, as for makePersonal.
+// later state, at another edge or in a response. hub.mu must be held.
 func (q *query) deliver(result *Result, run uint64) {
 	q.result, q.successor = result, nil
 	q.keep()
@@ -208,23 +216,6 @@ func (q *query) deliver(result *Result, run uint64) {
 	}
 }
 
-// makePersonal leaves the query to the caller of a run that has depended on its caller. Each other caller gets a query
-// of its own.
-func (q *query) makePersonal(caller txn.Caller) {
-	h := q.hub
-	q.unlist()
-	q.key = personalKey(q.key.call, caller)
-	if h.queries[q.key] == nil && len(q.watchers) > 0 { // without watchers, it has ended
-		h.queries[q.key] = q
-	}
-	for w := range q.watchers {
-		if w.caller != caller {
-			q.remove(w)
-			h.join(w, q.step, true)
-		}
-	}
-}
-
 func sameOutcome(a, b *Result) bool {
 	if a.Failure == nil || b.Failure == nil {
 		return a.Failure == nil && b.Failure == nil && bytes.Equal(a.Value, b.Value)
@@ -233,7 +224,7 @@ func sameOutcome(a, b *Result) bool {
 	return x.Code == y.Code && x.Message == y.Message && maps.Equal(x.Details, y.Details)
 }
 
-func sameRole(a, b *rkcyv1.KeptRole) bool { return proto.Equal(a, b) }
+func sameRole(a, b *rkcyv1.RoleCheck) bool { return proto.Equal(a, b) }
 
 // watch makes the query current, unless it may have missed a change since its run began.
 func (q *query) watch(ctx context.Context, at start, reads *rkcyv1.ReadSet) error {

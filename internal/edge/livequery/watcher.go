@@ -28,8 +28,8 @@ type Result struct {
 	Version uint64
 	// Failure is the error with which the transaction has ended, or nil.
 	Failure error
-	// Roles lists the caller's memberships on which the result depends.
-	Roles []*rkcyv1.KeptRole
+	// Roles lists the roles on which the result depends. Each of its watchers has them.
+	Roles []*rkcyv1.RoleCheck
 
 	// sum identifies the outcome after the result is forgotten. It is zero unless the result is large, and comes from a run.
 	sum   digest
@@ -113,7 +113,7 @@ func (w *Watcher) Latest(ctx context.Context, step txn.Step) (*Result, error) {
 		w.leave()
 		w.call, w.origin, w.answered = call, o, false
 		step.Payload = proto.Clone(step.Payload) // the query outlives the request
-		h.join(w, step, false)
+		h.join(w, step, h.firstKey(w))
 	}
 	for w.err == nil && w.result == nil && ctx.Err() == nil {
 		if w.answered {

@@ -5,6 +5,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -44,7 +45,7 @@ func (w *watch) offer(concern string, c *rkcyv1.Change) {
 	q, after := w.query, c.GetAfter()
 	// A client can choose a key with the same hash, so the names must be compared.
 	readsIt := q.step.Command == txn.CommandRead && q.step.Concern == concern && q.step.Key == c.GetKey()
-	unrestricted := !q.key.caller.EndUser && q.step.Precondition == nil && q.result != nil && q.result.Failure == nil
+	unrestricted := q.key.kind == txnstate.Staff && q.step.Precondition == nil && q.result != nil && q.result.Failure == nil
 	// The feed can be behind the run. Versions continue after a deletion, so this change is not.
 	isNext := after.GetVersion() == w.seen.version+1
 	if readsIt && unrestricted && isNext {

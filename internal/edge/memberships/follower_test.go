@@ -28,7 +28,7 @@ func (r *rig) confirm(user, role, prefix string, n int) (<-chan error, context.C
 	go func() {
 		ended <- r.cache.Serve(ctx, nil, func(ctx context.Context, s *Stream) error {
 			for i := range n {
-				if err := s.Confirm(ctx, keyOf(i), role); err != nil {
+				if err := s.Confirm(ctx, fmt.Sprint(prefix, i), role); err != nil {
 					return err
 				}
 			}
@@ -45,11 +45,11 @@ func TestRemovalThatTransactionSeesFirstEndsStream(t *testing.T) {
 		const key = "ann/acme"
 		r.change(func() { r.roles[key] = "ADMIN" })
 		err := r.cache.Serve(r.as("ann"), nil, func(ctx context.Context, s *Stream) error {
-			if err := s.Confirm(ctx, key, "ADMIN"); err != nil {
+			if err := s.Confirm(ctx, "acme", "ADMIN"); err != nil {
 				t.Errorf("the member got %v", err)
 			}
 			r.change(func() { delete(r.roles, key) })
-			return s.Confirm(ctx, key, "")
+			return s.Confirm(ctx, "acme", "")
 		})
 		if !errors.Is(err, ErrRemoved) {
 			t.Errorf("got %v, want the end of the stream", err)

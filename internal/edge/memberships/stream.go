@@ -81,13 +81,9 @@ func (s *Stream) ResolveList(ctx context.Context, rule *access.Rule, filter stri
 	return caller, s.follow(ctx, caller.Tenant, caller.Role, true)
 }
 
-// Confirm makes the stream depend on a membership that a transaction has read. It fails if the role has changed since.
-func (s *Stream) Confirm(ctx context.Context, key, role string) error {
+// Confirm makes the stream depend on the role that a transaction has read in a tenant. It fails if the role has changed since.
+func (s *Stream) Confirm(ctx context.Context, tenant, role string) error {
 	if s.cache == nil || !s.caller.EndUser {
-		return nil
-	}
-	tenant := s.cache.members.Tenant.In(key)
-	if key != s.cache.members.Key(tenant, s.caller.Name) { // it is not the caller's
 		return nil
 	}
 	// A user who is no member has nothing to lose, and can name any number of tenants that do not exist. If it joins one, the

@@ -75,7 +75,7 @@ func (sub *subscriber) update(ctx context.Context) error {
 	}
 	// A removal also causes a rerun, but that may have to wait for its turn or for the caller's budget.
 	for _, membership := range result.Roles {
-		if err := sub.stream.Confirm(ctx, membership.GetKey(), membership.GetRole()); err != nil {
+		if err := sub.stream.Confirm(ctx, membership.GetTenant(), membership.GetRole()); err != nil {
 			return err
 		}
 	}

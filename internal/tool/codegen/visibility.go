@@ -49,7 +49,7 @@ func (p *goPrinter) requireRole(c string) {
 	}
 	tenant, roles := p.local("tenant"), p.local("roles")
 	var key [2]string
-	key[p.memberships.Tenant.Part], key[p.memberships.User.Part] = tenant, c+".tx.Caller().Name"
+	key[p.memberships.Tenant.Part], key[p.memberships.User.Part] = tenant, `""` // the Tx fills in the user
 	p.doc("RequireRole returns an error with errcode.PermissionDenied if the caller is an end user who is not a member", "")
 	p.P("// of the tenant or, if roles are given, has none of them. It sees the membership as it was before the")
 	p.P("// transaction. The function must return any error.")

@@ -56,6 +56,8 @@ type Config struct {
 	RecordBytes func() int
 	// RecordReads gives read-only transactions an outcome record, like all others.
 	RecordReads bool
+	// ShareReads lets identical calls of a read-only function share a run.
+	ShareReads bool
 	// OnResponse, if not nil, is called by Deliver with each response, even if its caller
 	// has stopped waiting. It must not block or modify the response.
 	OnResponse func(*rkcyv1.Response)
@@ -121,6 +123,7 @@ type Client struct {
 	// copies has the waiting calls that have asked again, by the ids of their copies.
 	copies     map[txn.ID]*Call
 	copyBudget copyBudget
+	groups     map[readKey]*readGroup
 	deadlines  deadlines
 	// alarm is the one timer for all deadlines. It fires at alarmAt, unless that is zero.
 	alarm   *time.Timer
@@ -141,22 +144,31 @@ func New(cfg Config) (*Client, error) {
 		responses: sync.Pool{New: func() any { return &rkcyv1.Response{} }},
 		waiting:   map[txn.ID]*Call{},
 		copies:    map[txn.ID]*Call{},
+		groups:    map[readKey]*readGroup{},
 	}, nil
 }
 
-// enter adds a call to those that await a response.
-func (c *Client) enter(call *Call) error {
+// enter adds a call to those that await a response. If key is not zero, the call may be held.
+func (c *Client) enter(call *Call, key readKey) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
 		return txn.Errorf(errcode.Unavailable, "the edge is shutting down; nothing was submitted")
 	}
+	c.add(call)
+	if key != (readKey{}) {
+		c.hold(call, key)
+	}
+	return nil
+}
+
+// add is the inverse of remove. The caller holds c.mu.
+func (c *Client) add(call *Call) {
 	c.waiting[call.id] = call
 	c.inFlight.Add(1)
 	if !call.deadline.IsZero() {
 		c.watch(call)
 	}
-	return nil
 }
 
 // take removes and returns the call of a transaction, or returns nil if it is not waiting. The caller must finish the call.
@@ -178,6 +190,7 @@ func (c *Client) take(id txn.ID) *Call {
 func (c *Client) remove(call *Call) {
 	delete(c.waiting, call.id)
 	c.stopAsking(call)
+	c.release(call.sharing.leads, call, 0)
 	c.inFlight.Add(-1)
 	if !call.deadline.IsZero() {
 		heap.Remove(&c.deadlines, call.index)
@@ -226,6 +239,10 @@ func (c *Client) Deliver(value []byte) error {
 	if call := c.take(id); call != nil {
 		if call.blocked != nil {
 			call.blocked.response = r
+			kept = true
+		}
+		if run := call.sharing.run; run != nil {
+			run.response = r
 			kept = true
 		}
 		call.waiter.Finished(call.outcomeOf(r))

@@ -75,7 +75,7 @@ func (c *Client) queuePosition(ctx context.Context, topic string, partition int3
 	b.id = id
 	b.waiter = b
 	b.repeats.request = &txnstate.Request{Topic: topic, Partition: partition, Key: string(id[:]), Value: value, Size: len(value)}
-	if err := c.enter(&b.Call); err != nil {
+	if err := c.enter(&b.Call, readKey{}); err != nil {
 		return nil, err
 	}
 	c.cfg.Queue.Add(ctx, b.repeats.request, b)

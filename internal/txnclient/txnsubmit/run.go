@@ -55,8 +55,9 @@ type waitMode struct {
 	rollBack bool
 	// keyed, if not nil, is the request whose idempotency key the transaction carries.
 	keyed *txnctx.Request
-	// live is the value of Transaction.live.
-	live rkcyv1.LiveRun
+	// live and sharers are the values of these fields of Transaction.
+	live    rkcyv1.LiveRun
+	sharers []string
 }
 
 // awaitsOutcome reports whether the caller waits for as long as it can. Otherwise the transaction is accepted work: no
@@ -130,6 +131,8 @@ func (c *Client) await(ctx context.Context, b *blockedCall, s txn.Step, w waitMo
 	}
 	r := Request{Step: s, Caller: txn.Caller(txnctx.CallerOf(ctx)), timeout: timeout, mode: w}
 	r.Method, r.From = txnctx.OriginOf(ctx)
+	notify, notifies := ctx.Value(submittedKey{}).(func(txn.ID))
+	r.Unshared = notifies || txnctx.RequestOf(ctx) != nil || ctx.Value(unsharedKey{}) != nil
 	if err := c.Start(ctx, &b.Call, &r, b); err != nil {
 		return nil, err
 	}
@@ -139,7 +142,7 @@ func (c *Client) await(ctx context.Context, b *blockedCall, s txn.Step, w waitMo
 	if err := b.awaitSent(ctx); err != nil {
 		return nil, err
 	}
-	if notify, ok := ctx.Value(submittedKey{}).(func(txn.ID)); ok {
+	if notifies {
 		notify(b.id)
 	}
 	if w.never {
@@ -150,6 +153,7 @@ func (c *Client) await(ctx context.Context, b *blockedCall, s txn.Step, w waitMo
 		if b.err != nil {
 			return nil, b.err
 		}
+		b.passMemo(ctx)
 		return new(b.result), nil
 	case <-ctx.Done():
 		return nil, unknownOutcome(ctx.Err(), b.id)
@@ -160,6 +164,9 @@ func (c *Client) await(ctx context.Context, b *blockedCall, s txn.Step, w waitMo
 
 // awaitSent waits until the partition's owner or the brokers have confirmed the request.
 func (b *blockedCall) awaitSent(ctx context.Context) error {
+	if b.sharing.held { // its own request may never be sent
+		return nil
+	}
 	select {
 	case err := <-b.sent:
 		if err == nil {

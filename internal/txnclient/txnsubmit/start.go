@@ -31,6 +31,8 @@ type Request struct {
 	// Key is a valid idempotency key, or "". If it is set, Step must write.
 	Key         string
 	Fingerprint [txnctx.FingerprintBytes]byte
+	// Unshared gives a read a run of its own.
+	Unshared bool
 
 	// Run and its variants watch a context, and set these fields in place of Deadline and Key.
 	timeout time.Duration
@@ -56,6 +58,7 @@ type Call struct {
 	// signature is zero unless the transaction writes and has an idempotency key.
 	signature txnctx.Signature
 	repeats   repeats
+	sharing   sharing
 }
 
 // firstVisit is a request with the parts of its visit, in one allocation. It is never reused, because a worker may still
@@ -97,11 +100,13 @@ func (c *Client) Start(ctx context.Context, call *Call, r *Request, w Waiter) er
 		call.blocked.txn = f.txn.CloneVT()
 	}
 	if !r.mode.never {
-		if err := c.enter(call); err != nil {
+		if err := c.enter(call, c.readKeyOf(r, &f.txn)); err != nil {
 			return err
 		}
 	}
-	c.cfg.Queue.Add(ctx, &f.Request, call)
+	if !call.sharing.held {
+		c.cfg.Queue.Add(ctx, &f.Request, call)
+	}
 	return nil
 }
 
@@ -133,6 +138,7 @@ func (c *Client) build(ctx context.Context, f *firstVisit, r *Request) error {
 	t.Accepted = !r.mode.awaitsOutcome()
 	t.Explain = r.mode.rollBack
 	t.Live = r.mode.live
+	t.Sharers = r.mode.sharers
 	t.ReplyTo = &f.replyTo
 	f.replyTo.Edge = c.cfg.EdgeID
 
@@ -195,13 +201,16 @@ func (c *Client) route(f *firstVisit, partitionKey string) (err error) {
 			return txn.Errorf(errcode.InvalidArgument, "%q, which describes the request or its caller, is not valid UTF-8", text)
 		}
 	}
-	f.Size = protowire.SizeTag(1) + protowire.SizeBytes(f.visit.SizeVT()) // as ProcessRecord.visit
+	f.Size = sizeInRecord(&f.visit)
 	if limit := c.cfg.RecordBytes() / 2; f.Size > limit {
 		return txn.Errorf(errcode.InvalidArgument, "the transaction has %d bytes; at most %d are allowed", f.Size, limit).
 			With(errdetail.LimitBytes, strconv.Itoa(limit))
 	}
 	return nil
 }
+
+// sizeInRecord returns the size of v as the field ProcessRecord.visit.
+func sizeInRecord(v *rkcyv1.Visit) int { return protowire.SizeTag(1) + protowire.SizeBytes(v.SizeVT()) }
 
 // writes reports whether a transaction may have an effect.
 func writes(t *rkcyv1.Transaction) bool { return t.GetCall().GetAccess() != rkcyv1.Access_ACCESS_READ }
@@ -215,7 +224,7 @@ func (call *Call) Sent(err error) {
 	if err == nil && call.repeats.request != nil {
 		call.client.askAgainLater(call)
 	}
-	if call.blocked != nil {
+	if call.blocked != nil && !call.sharing.held {
 		call.blocked.sent <- err
 	} else if err != nil {
 		call.fail(sendError(call.id, err))

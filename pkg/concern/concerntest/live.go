@@ -61,8 +61,8 @@ func (q *LiveQuery[R]) Changed() bool {
 	return q.changed
 }
 
-// Shared reports whether subscribers with the same request would share their runs, because the latest one has not depended
-// on who its caller is.
+// Shared reports whether subscribers with the same request and the same roles would share their runs, because the latest one
+// has not depended on who its caller is.
 func (q *LiveQuery[R]) Shared() bool {
 	q.t.Helper()
 	q.update()

@@ -212,7 +212,7 @@ func (Access) EnumDescriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{2}
 }
 
-// LiveRun says why a live query runs.
+// LiveRun says why a transaction reports what it has read.
 type LiveRun int32
 
 const (
@@ -223,6 +223,8 @@ const (
 	LiveRun_LIVE_RUN_AGAIN LiveRun = 2
 	// Like LIVE_RUN_AGAIN, for a query whose last run was cheap. It does not wait for the reruns of expensive ones.
 	LiveRun_LIVE_RUN_SMALL LiveRun = 3
+	// Plain calls share the run. Nobody follows its instances, so its read set omits them.
+	LiveRun_LIVE_RUN_ONCE LiveRun = 4
 )
 
 // Enum value maps for LiveRun.
@@ -232,12 +234,14 @@ var (
 		1: "LIVE_RUN_FIRST",
 		2: "LIVE_RUN_AGAIN",
 		3: "LIVE_RUN_SMALL",
+		4: "LIVE_RUN_ONCE",
 	}
 	LiveRun_value = map[string]int32{
 		"LIVE_RUN_NONE":  0,
 		"LIVE_RUN_FIRST": 1,
 		"LIVE_RUN_AGAIN": 2,
 		"LIVE_RUN_SMALL": 3,
+		"LIVE_RUN_ONCE":  4,
 	}
 )
 
@@ -995,8 +999,10 @@ type Transaction struct {
 	// The roles that the caller had when it scheduled this call. The call uses them instead of the current
 	// memberships.
 	KeptRoles []*KeptRole `protobuf:"bytes,30,rep,name=kept_roles,json=keptRoles,proto3" json:"kept_roles,omitempty"`
-	// Set if the transaction is a run of a live query. Its response then has "reads".
+	// Set if several callers may share the transaction, as those of a live query do. Its response then has "reads".
 	Live LiveRun `protobuf:"varint,31,opt,name=live,proto3,enum=rkcy.v1.LiveRun" json:"live,omitempty"`
+	// The names of the other end users who wait for this run. Whenever it reads a role of its caller, it reads theirs too.
+	Sharers []string `protobuf:"bytes,40,rep,name=sharers,proto3" json:"sharers,omitempty"`
 	// If the transaction is the redriven dead letter of a scheduled call, that call's due time, in Unix ms.
 	OriginalDueMs int64 `protobuf:"varint,32,opt,name=original_due_ms,json=originalDueMs,proto3" json:"original_due_ms,omitempty"`
 	// 16 random bytes that seed the keys and random numbers of a function; empty if "call" is a command. Whoever knows
@@ -1197,6 +1203,13 @@ func (x *Transaction) GetLive() LiveRun {
 	return LiveRun_LIVE_RUN_NONE
 }
 
+func (x *Transaction) GetSharers() []string {
+	if x != nil {
+		return x.Sharers
+	}
+	return nil
+}
+
 func (x *Transaction) GetOriginalDueMs() int64 {
 	if x != nil {
 		return x.OriginalDueMs
@@ -1221,14 +1234,17 @@ type ReadSet struct {
 	Instances []uint64 `protobuf:"fixed64,2,rep,packed,name=instances,proto3" json:"instances,omitempty"`
 	// The version that the run has seen of each of those instances; 0 if it does not exist, or the version is unknown.
 	Versions []uint64 `protobuf:"varint,3,rep,packed,name=versions,proto3" json:"versions,omitempty"`
-	// The run might have ended differently for another caller of the same kind: staff, end user or anonymous user.
+	// The run might have ended differently for another caller of the same kind (staff, end user or anonymous user) and with
+	// the same roles.
 	Caller bool `protobuf:"varint,4,opt,name=caller,proto3" json:"caller,omitempty"`
 	// Set if a handler has read a config Concern: the lowest version up to which its processor had read the config topic.
 	Config *uint64 `protobuf:"varint,5,opt,name=config,proto3,oneof" json:"config,omitempty"`
-	// The caller's memberships that the run has read. The role is empty if the caller is not a member.
-	Roles []*KeptRole `protobuf:"bytes,6,rep,name=roles,proto3" json:"roles,omitempty"`
+	// The caller's memberships that the run has read, in the order of their tenants.
+	Roles []*RoleCheck `protobuf:"bytes,6,rep,name=roles,proto3" json:"roles,omitempty"`
 	// The time for which workers have run the transaction's function or command, in nanoseconds.
-	WorkNs        int64 `protobuf:"varint,7,opt,name=work_ns,json=workNs,proto3" json:"work_ns,omitempty"`
+	WorkNs int64 `protobuf:"varint,7,opt,name=work_ns,json=workNs,proto3" json:"work_ns,omitempty"`
+	// The run has used the transaction's id or secret, so even its own caller would get another result from another call.
+	Unique        bool `protobuf:"varint,15,opt,name=unique,proto3" json:"unique,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1298,7 +1314,7 @@ func (x *ReadSet) GetConfig() uint64 {
 	return 0
 }
 
-func (x *ReadSet) GetRoles() []*KeptRole {
+func (x *ReadSet) GetRoles() []*RoleCheck {
 	if x != nil {
 		return x.Roles
 	}
@@ -1310,6 +1326,76 @@ func (x *ReadSet) GetWorkNs() int64 {
 		return x.WorkNs
 	}
 	return 0
+}
+
+func (x *ReadSet) GetUnique() bool {
+	if x != nil {
+		return x.Unique
+	}
+	return false
+}
+
+// RoleCheck has the roles that a run has read in one tenant. The role of a user who is not a member is empty.
+type RoleCheck struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Tenant string                 `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"`
+	// The role of the caller.
+	Role string `protobuf:"bytes,2,opt,name=role,proto3" json:"role,omitempty"`
+	// The roles of Transaction.sharers, by name. A user is absent if the run has not read its membership.
+	Sharers       map[string]string `protobuf:"bytes,3,rep,name=sharers,proto3" json:"sharers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RoleCheck) Reset() {
+	*x = RoleCheck{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RoleCheck) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RoleCheck) ProtoMessage() {}
+
+func (x *RoleCheck) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RoleCheck.ProtoReflect.Descriptor instead.
+func (*RoleCheck) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *RoleCheck) GetTenant() string {
+	if x != nil {
+		return x.Tenant
+	}
+	return ""
+}
+
+func (x *RoleCheck) GetRole() string {
+	if x != nil {
+		return x.Role
+	}
+	return ""
+}
+
+func (x *RoleCheck) GetSharers() map[string]string {
+	if x != nil {
+		return x.Sharers
+	}
+	return nil
 }
 
 // KeptRole is the role that a membership once gave to the caller of a transaction.
@@ -1324,7 +1410,7 @@ type KeptRole struct {
 
 func (x *KeptRole) Reset() {
 	*x = KeptRole{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[9]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1336,7 +1422,7 @@ func (x *KeptRole) String() string {
 func (*KeptRole) ProtoMessage() {}
 
 func (x *KeptRole) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[9]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1349,7 +1435,7 @@ func (x *KeptRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptRole.ProtoReflect.Descriptor instead.
 func (*KeptRole) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{9}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *KeptRole) GetKey() string {
@@ -1389,7 +1475,7 @@ type Scheduled struct {
 
 func (x *Scheduled) Reset() {
 	*x = Scheduled{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[10]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1401,7 +1487,7 @@ func (x *Scheduled) String() string {
 func (*Scheduled) ProtoMessage() {}
 
 func (x *Scheduled) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[10]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1414,7 +1500,7 @@ func (x *Scheduled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scheduled.ProtoReflect.Descriptor instead.
 func (*Scheduled) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{10}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Scheduled) GetConcern() string {
@@ -1481,7 +1567,7 @@ type SchedulePayload struct {
 
 func (x *SchedulePayload) Reset() {
 	*x = SchedulePayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[11]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1493,7 +1579,7 @@ func (x *SchedulePayload) String() string {
 func (*SchedulePayload) ProtoMessage() {}
 
 func (x *SchedulePayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[11]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1506,7 +1592,7 @@ func (x *SchedulePayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePayload.ProtoReflect.Descriptor instead.
 func (*SchedulePayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{11}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *SchedulePayload) GetName() string {
@@ -1549,7 +1635,7 @@ type CallChange struct {
 
 func (x *CallChange) Reset() {
 	*x = CallChange{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[12]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1561,7 +1647,7 @@ func (x *CallChange) String() string {
 func (*CallChange) ProtoMessage() {}
 
 func (x *CallChange) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[12]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1574,7 +1660,7 @@ func (x *CallChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallChange.ProtoReflect.Descriptor instead.
 func (*CallChange) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{12}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *CallChange) GetName() string {
@@ -1615,7 +1701,7 @@ type Idempotency struct {
 
 func (x *Idempotency) Reset() {
 	*x = Idempotency{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[13]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1627,7 +1713,7 @@ func (x *Idempotency) String() string {
 func (*Idempotency) ProtoMessage() {}
 
 func (x *Idempotency) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[13]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1640,7 +1726,7 @@ func (x *Idempotency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Idempotency.ProtoReflect.Descriptor instead.
 func (*Idempotency) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{13}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Idempotency) GetKey() string {
@@ -1701,7 +1787,7 @@ type RedriveAttempt struct {
 
 func (x *RedriveAttempt) Reset() {
 	*x = RedriveAttempt{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[14]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1713,7 +1799,7 @@ func (x *RedriveAttempt) String() string {
 func (*RedriveAttempt) ProtoMessage() {}
 
 func (x *RedriveAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[14]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1726,7 +1812,7 @@ func (x *RedriveAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveAttempt.ProtoReflect.Descriptor instead.
 func (*RedriveAttempt) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{14}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RedriveAttempt) GetNumber() uint32 {
@@ -1769,7 +1855,7 @@ type StepResult struct {
 
 func (x *StepResult) Reset() {
 	*x = StepResult{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[15]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1781,7 +1867,7 @@ func (x *StepResult) String() string {
 func (*StepResult) ProtoMessage() {}
 
 func (x *StepResult) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[15]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1794,7 +1880,7 @@ func (x *StepResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepResult.ProtoReflect.Descriptor instead.
 func (*StepResult) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{15}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *StepResult) GetValue() []byte {
@@ -1865,7 +1951,7 @@ type Participant struct {
 
 func (x *Participant) Reset() {
 	*x = Participant{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[16]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1877,7 +1963,7 @@ func (x *Participant) String() string {
 func (*Participant) ProtoMessage() {}
 
 func (x *Participant) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[16]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1890,7 +1976,7 @@ func (x *Participant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Participant.ProtoReflect.Descriptor instead.
 func (*Participant) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{16}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Participant) GetTopic() string {
@@ -1969,7 +2055,7 @@ type Visit struct {
 
 func (x *Visit) Reset() {
 	*x = Visit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[17]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1981,7 +2067,7 @@ func (x *Visit) String() string {
 func (*Visit) ProtoMessage() {}
 
 func (x *Visit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[17]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1994,7 +2080,7 @@ func (x *Visit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Visit.ProtoReflect.Descriptor instead.
 func (*Visit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{17}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Visit) GetTxn() *Transaction {
@@ -2171,7 +2257,7 @@ type Saga struct {
 
 func (x *Saga) Reset() {
 	*x = Saga{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2183,7 +2269,7 @@ func (x *Saga) String() string {
 func (*Saga) ProtoMessage() {}
 
 func (x *Saga) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2196,7 +2282,7 @@ func (x *Saga) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Saga.ProtoReflect.Descriptor instead.
 func (*Saga) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{18}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Saga) GetSteps() []*Step {
@@ -2294,7 +2380,7 @@ type SentMarker struct {
 
 func (x *SentMarker) Reset() {
 	*x = SentMarker{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2306,7 +2392,7 @@ func (x *SentMarker) String() string {
 func (*SentMarker) ProtoMessage() {}
 
 func (x *SentMarker) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2319,7 +2405,7 @@ func (x *SentMarker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SentMarker.ProtoReflect.Descriptor instead.
 func (*SentMarker) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{19}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SentMarker) GetTo() *Participant {
@@ -2349,7 +2435,7 @@ type Cancel struct {
 
 func (x *Cancel) Reset() {
 	*x = Cancel{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2361,7 +2447,7 @@ func (x *Cancel) String() string {
 func (*Cancel) ProtoMessage() {}
 
 func (x *Cancel) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2374,7 +2460,7 @@ func (x *Cancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancel.ProtoReflect.Descriptor instead.
 func (*Cancel) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{20}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Cancel) GetTxnId() []byte {
@@ -2404,7 +2490,7 @@ type Retry struct {
 
 func (x *Retry) Reset() {
 	*x = Retry{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2416,7 +2502,7 @@ func (x *Retry) String() string {
 func (*Retry) ProtoMessage() {}
 
 func (x *Retry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2429,7 +2515,7 @@ func (x *Retry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retry.ProtoReflect.Descriptor instead.
 func (*Retry) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{21}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Retry) GetTxnId() []byte {
@@ -2460,7 +2546,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2472,7 +2558,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2485,7 +2571,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{22}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Outcome) GetKey() string {
@@ -2525,7 +2611,7 @@ type Marker struct {
 
 func (x *Marker) Reset() {
 	*x = Marker{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2537,7 +2623,7 @@ func (x *Marker) String() string {
 func (*Marker) ProtoMessage() {}
 
 func (x *Marker) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2550,7 +2636,7 @@ func (x *Marker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Marker.ProtoReflect.Descriptor instead.
 func (*Marker) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{23}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Marker) GetTxnId() []byte {
@@ -2609,7 +2695,7 @@ type ProcessRecord struct {
 
 func (x *ProcessRecord) Reset() {
 	*x = ProcessRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2621,7 +2707,7 @@ func (x *ProcessRecord) String() string {
 func (*ProcessRecord) ProtoMessage() {}
 
 func (x *ProcessRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2634,7 +2720,7 @@ func (x *ProcessRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessRecord.ProtoReflect.Descriptor instead.
 func (*ProcessRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{24}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ProcessRecord) GetKind() isProcessRecord_Kind {
@@ -2797,7 +2883,7 @@ type LocalVisit struct {
 
 func (x *LocalVisit) Reset() {
 	*x = LocalVisit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2809,7 +2895,7 @@ func (x *LocalVisit) String() string {
 func (*LocalVisit) ProtoMessage() {}
 
 func (x *LocalVisit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2822,7 +2908,7 @@ func (x *LocalVisit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalVisit.ProtoReflect.Descriptor instead.
 func (*LocalVisit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{25}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LocalVisit) GetTxnId() []byte {
@@ -2857,7 +2943,7 @@ type End struct {
 
 func (x *End) Reset() {
 	*x = End{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2869,7 +2955,7 @@ func (x *End) String() string {
 func (*End) ProtoMessage() {}
 
 func (x *End) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2882,7 +2968,7 @@ func (x *End) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use End.ProtoReflect.Descriptor instead.
 func (*End) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{26}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *End) GetTxnId() []byte {
@@ -2909,7 +2995,7 @@ type PositionRequest struct {
 
 func (x *PositionRequest) Reset() {
 	*x = PositionRequest{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2921,7 +3007,7 @@ func (x *PositionRequest) String() string {
 func (*PositionRequest) ProtoMessage() {}
 
 func (x *PositionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2934,7 +3020,7 @@ func (x *PositionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PositionRequest.ProtoReflect.Descriptor instead.
 func (*PositionRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{27}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PositionRequest) GetId() []byte {
@@ -2969,7 +3055,7 @@ type Barrier struct {
 
 func (x *Barrier) Reset() {
 	*x = Barrier{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2981,7 +3067,7 @@ func (x *Barrier) String() string {
 func (*Barrier) ProtoMessage() {}
 
 func (x *Barrier) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2994,7 +3080,7 @@ func (x *Barrier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Barrier.ProtoReflect.Descriptor instead.
 func (*Barrier) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{28}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Barrier) GetOffset() int64 {
@@ -3017,7 +3103,7 @@ type AggregatedRecord struct {
 
 func (x *AggregatedRecord) Reset() {
 	*x = AggregatedRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3029,7 +3115,7 @@ func (x *AggregatedRecord) String() string {
 func (*AggregatedRecord) ProtoMessage() {}
 
 func (x *AggregatedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3042,7 +3128,7 @@ func (x *AggregatedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AggregatedRecord.ProtoReflect.Descriptor instead.
 func (*AggregatedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{29}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *AggregatedRecord) GetRecords() []*InnerRecord {
@@ -3068,7 +3154,7 @@ type InnerRecord struct {
 
 func (x *InnerRecord) Reset() {
 	*x = InnerRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3080,7 +3166,7 @@ func (x *InnerRecord) String() string {
 func (*InnerRecord) ProtoMessage() {}
 
 func (x *InnerRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3093,7 +3179,7 @@ func (x *InnerRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InnerRecord.ProtoReflect.Descriptor instead.
 func (*InnerRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{30}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *InnerRecord) GetKey() []byte {
@@ -3142,7 +3228,7 @@ type RecordHeader struct {
 
 func (x *RecordHeader) Reset() {
 	*x = RecordHeader{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3154,7 +3240,7 @@ func (x *RecordHeader) String() string {
 func (*RecordHeader) ProtoMessage() {}
 
 func (x *RecordHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3167,7 +3253,7 @@ func (x *RecordHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordHeader.ProtoReflect.Descriptor instead.
 func (*RecordHeader) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{31}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RecordHeader) GetKey() string {
@@ -3209,7 +3295,7 @@ type Commit struct {
 
 func (x *Commit) Reset() {
 	*x = Commit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3221,7 +3307,7 @@ func (x *Commit) String() string {
 func (*Commit) ProtoMessage() {}
 
 func (x *Commit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3234,7 +3320,7 @@ func (x *Commit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Commit.ProtoReflect.Descriptor instead.
 func (*Commit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{32}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Commit) GetPartitions() []*CommittedPartition {
@@ -3301,7 +3387,7 @@ type CommittedPartition struct {
 
 func (x *CommittedPartition) Reset() {
 	*x = CommittedPartition{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3313,7 +3399,7 @@ func (x *CommittedPartition) String() string {
 func (*CommittedPartition) ProtoMessage() {}
 
 func (x *CommittedPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3326,7 +3412,7 @@ func (x *CommittedPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommittedPartition.ProtoReflect.Descriptor instead.
 func (*CommittedPartition) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{33}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CommittedPartition) GetTopic() uint32 {
@@ -3378,7 +3464,7 @@ type CommittedRecord struct {
 
 func (x *CommittedRecord) Reset() {
 	*x = CommittedRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3390,7 +3476,7 @@ func (x *CommittedRecord) String() string {
 func (*CommittedRecord) ProtoMessage() {}
 
 func (x *CommittedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3403,7 +3489,7 @@ func (x *CommittedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommittedRecord.ProtoReflect.Descriptor instead.
 func (*CommittedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{34}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CommittedRecord) GetTopic() uint32 {
@@ -3468,7 +3554,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3480,7 +3566,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3493,7 +3579,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{35}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Snapshot) GetRecords() uint32 {
@@ -3519,7 +3605,7 @@ type Received struct {
 
 func (x *Received) Reset() {
 	*x = Received{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3531,7 +3617,7 @@ func (x *Received) String() string {
 func (*Received) ProtoMessage() {}
 
 func (x *Received) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3544,7 +3630,7 @@ func (x *Received) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Received.ProtoReflect.Descriptor instead.
 func (*Received) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Received) GetWriter() uint64 {
@@ -3627,7 +3713,7 @@ type MessageStream struct {
 
 func (x *MessageStream) Reset() {
 	*x = MessageStream{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3639,7 +3725,7 @@ func (x *MessageStream) String() string {
 func (*MessageStream) ProtoMessage() {}
 
 func (x *MessageStream) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3652,7 +3738,7 @@ func (x *MessageStream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MessageStream.ProtoReflect.Descriptor instead.
 func (*MessageStream) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *MessageStream) GetLast() uint64 {
@@ -3683,7 +3769,7 @@ type RequestSet struct {
 
 func (x *RequestSet) Reset() {
 	*x = RequestSet{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3695,7 +3781,7 @@ func (x *RequestSet) String() string {
 func (*RequestSet) ProtoMessage() {}
 
 func (x *RequestSet) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3708,7 +3794,7 @@ func (x *RequestSet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestSet.ProtoReflect.Descriptor instead.
 func (*RequestSet) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RequestSet) GetRanges() []uint64 {
@@ -3741,7 +3827,7 @@ type Instance struct {
 
 func (x *Instance) Reset() {
 	*x = Instance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3753,7 +3839,7 @@ func (x *Instance) String() string {
 func (*Instance) ProtoMessage() {}
 
 func (x *Instance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3766,7 +3852,7 @@ func (x *Instance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instance.ProtoReflect.Descriptor instead.
 func (*Instance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Instance) GetValue() []byte {
@@ -3819,7 +3905,7 @@ type Lock struct {
 
 func (x *Lock) Reset() {
 	*x = Lock{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3831,7 +3917,7 @@ func (x *Lock) String() string {
 func (*Lock) ProtoMessage() {}
 
 func (x *Lock) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3844,7 +3930,7 @@ func (x *Lock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lock.ProtoReflect.Descriptor instead.
 func (*Lock) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Lock) GetTxnId() []byte {
@@ -3951,7 +4037,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3963,7 +4049,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3976,7 +4062,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Event) GetType() string {
@@ -4031,7 +4117,7 @@ type SuspendedVisit struct {
 
 func (x *SuspendedVisit) Reset() {
 	*x = SuspendedVisit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4043,7 +4129,7 @@ func (x *SuspendedVisit) String() string {
 func (*SuspendedVisit) ProtoMessage() {}
 
 func (x *SuspendedVisit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4056,7 +4142,7 @@ func (x *SuspendedVisit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendedVisit.ProtoReflect.Descriptor instead.
 func (*SuspendedVisit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SuspendedVisit) GetSequence() uint64 {
@@ -4141,7 +4227,7 @@ type CallState struct {
 
 func (x *CallState) Reset() {
 	*x = CallState{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4153,7 +4239,7 @@ func (x *CallState) String() string {
 func (*CallState) ProtoMessage() {}
 
 func (x *CallState) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4166,7 +4252,7 @@ func (x *CallState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallState.ProtoReflect.Descriptor instead.
 func (*CallState) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CallState) GetSinceMs() int64 {
@@ -4216,7 +4302,7 @@ type Delivery struct {
 
 func (x *Delivery) Reset() {
 	*x = Delivery{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4228,7 +4314,7 @@ func (x *Delivery) String() string {
 func (*Delivery) ProtoMessage() {}
 
 func (x *Delivery) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4241,7 +4327,7 @@ func (x *Delivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delivery.ProtoReflect.Descriptor instead.
 func (*Delivery) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Delivery) GetCall() *Step {
@@ -4285,7 +4371,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4297,7 +4383,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4310,7 +4396,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *IdempotencyRecord) GetKey() string {
@@ -4398,7 +4484,7 @@ type OutcomeBlock struct {
 
 func (x *OutcomeBlock) Reset() {
 	*x = OutcomeBlock{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4410,7 +4496,7 @@ func (x *OutcomeBlock) String() string {
 func (*OutcomeBlock) ProtoMessage() {}
 
 func (x *OutcomeBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4423,7 +4509,7 @@ func (x *OutcomeBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutcomeBlock.ProtoReflect.Descriptor instead.
 func (*OutcomeBlock) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *OutcomeBlock) GetDigests() []byte {
@@ -4487,7 +4573,7 @@ type IdempotencyBounds struct {
 
 func (x *IdempotencyBounds) Reset() {
 	*x = IdempotencyBounds{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4499,7 +4585,7 @@ func (x *IdempotencyBounds) String() string {
 func (*IdempotencyBounds) ProtoMessage() {}
 
 func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4512,7 +4598,7 @@ func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyBounds.ProtoReflect.Descriptor instead.
 func (*IdempotencyBounds) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *IdempotencyBounds) GetHorizonMs() int64 {
@@ -4554,7 +4640,7 @@ type WaitingRetry struct {
 
 func (x *WaitingRetry) Reset() {
 	*x = WaitingRetry{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4566,7 +4652,7 @@ func (x *WaitingRetry) String() string {
 func (*WaitingRetry) ProtoMessage() {}
 
 func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4579,7 +4665,7 @@ func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingRetry.ProtoReflect.Descriptor instead.
 func (*WaitingRetry) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *WaitingRetry) GetTxnId() []byte {
@@ -4618,7 +4704,7 @@ type StateRecord struct {
 
 func (x *StateRecord) Reset() {
 	*x = StateRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4630,7 +4716,7 @@ func (x *StateRecord) String() string {
 func (*StateRecord) ProtoMessage() {}
 
 func (x *StateRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4643,7 +4729,7 @@ func (x *StateRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateRecord.ProtoReflect.Descriptor instead.
 func (*StateRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *StateRecord) GetKind() isStateRecord_Kind {
@@ -4823,7 +4909,7 @@ type CallCursor struct {
 
 func (x *CallCursor) Reset() {
 	*x = CallCursor{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4835,7 +4921,7 @@ func (x *CallCursor) String() string {
 func (*CallCursor) ProtoMessage() {}
 
 func (x *CallCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4848,7 +4934,7 @@ func (x *CallCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallCursor.ProtoReflect.Descriptor instead.
 func (*CallCursor) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *CallCursor) GetDueMs() int64 {
@@ -4908,7 +4994,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4920,7 +5006,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4933,7 +5019,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Checkpoint) GetEpoch() uint64 {
@@ -5036,7 +5122,7 @@ type PoisonCandidate struct {
 
 func (x *PoisonCandidate) Reset() {
 	*x = PoisonCandidate{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5048,7 +5134,7 @@ func (x *PoisonCandidate) String() string {
 func (*PoisonCandidate) ProtoMessage() {}
 
 func (x *PoisonCandidate) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5061,7 +5147,7 @@ func (x *PoisonCandidate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoisonCandidate.ProtoReflect.Descriptor instead.
 func (*PoisonCandidate) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *PoisonCandidate) GetTxnId() []byte {
@@ -5108,7 +5194,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5120,7 +5206,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5133,7 +5219,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{53}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Deferred) GetSequence() uint64 {
@@ -5238,7 +5324,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5250,7 +5336,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5263,7 +5349,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{54}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Response) GetTxnId() []byte {
@@ -5473,7 +5559,7 @@ type FlowControl struct {
 
 func (x *FlowControl) Reset() {
 	*x = FlowControl{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5485,7 +5571,7 @@ func (x *FlowControl) String() string {
 func (*FlowControl) ProtoMessage() {}
 
 func (x *FlowControl) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5498,7 +5584,7 @@ func (x *FlowControl) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlowControl.ProtoReflect.Descriptor instead.
 func (*FlowControl) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{55}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *FlowControl) GetSpacingNs() int64 {
@@ -5523,7 +5609,7 @@ type Throttle struct {
 
 func (x *Throttle) Reset() {
 	*x = Throttle{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5535,7 +5621,7 @@ func (x *Throttle) String() string {
 func (*Throttle) ProtoMessage() {}
 
 func (x *Throttle) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5548,7 +5634,7 @@ func (x *Throttle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Throttle.ProtoReflect.Descriptor instead.
 func (*Throttle) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{56}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Throttle) GetCallerName() string {
@@ -5593,7 +5679,7 @@ type CachedInstance struct {
 
 func (x *CachedInstance) Reset() {
 	*x = CachedInstance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5605,7 +5691,7 @@ func (x *CachedInstance) String() string {
 func (*CachedInstance) ProtoMessage() {}
 
 func (x *CachedInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5618,7 +5704,7 @@ func (x *CachedInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CachedInstance.ProtoReflect.Descriptor instead.
 func (*CachedInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{57}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *CachedInstance) GetValue() []byte {
@@ -5676,7 +5762,7 @@ type DeadLetter struct {
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5688,7 +5774,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5701,7 +5787,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{58}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DeadLetter) GetTopic() string {
@@ -5833,7 +5919,7 @@ type Redrive struct {
 
 func (x *Redrive) Reset() {
 	*x = Redrive{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5845,7 +5931,7 @@ func (x *Redrive) String() string {
 func (*Redrive) ProtoMessage() {}
 
 func (x *Redrive) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5858,7 +5944,7 @@ func (x *Redrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redrive.ProtoReflect.Descriptor instead.
 func (*Redrive) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{59}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Redrive) GetOffset() int64 {
@@ -5930,7 +6016,7 @@ type UpdatePayload struct {
 
 func (x *UpdatePayload) Reset() {
 	*x = UpdatePayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[60]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5942,7 +6028,7 @@ func (x *UpdatePayload) String() string {
 func (*UpdatePayload) ProtoMessage() {}
 
 func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[60]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5955,7 +6041,7 @@ func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePayload.ProtoReflect.Descriptor instead.
 func (*UpdatePayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{60}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *UpdatePayload) GetValue() []byte {
@@ -5987,7 +6073,7 @@ type RepairPayload struct {
 
 func (x *RepairPayload) Reset() {
 	*x = RepairPayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[61]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5999,7 +6085,7 @@ func (x *RepairPayload) String() string {
 func (*RepairPayload) ProtoMessage() {}
 
 func (x *RepairPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[61]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6012,7 +6098,7 @@ func (x *RepairPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairPayload.ProtoReflect.Descriptor instead.
 func (*RepairPayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{61}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RepairPayload) GetAfter() *Instance {
@@ -6038,7 +6124,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[62]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6050,7 +6136,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[62]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6063,7 +6149,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{62}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{63}
 }
 
 var File_rkcy_v1_txn_proto protoreflect.FileDescriptor
@@ -6116,7 +6202,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12\x12\n" +
 	"\x04busy\x18\x03 \x01(\bR\x04busy\x12\x1d\n" +
 	"\n" +
-	"asks_again\x18\x04 \x01(\bR\tasksAgain\"\xb1\a\n" +
+	"asks_again\x18\x04 \x01(\bR\tasksAgain\"\xcb\a\n" +
 	"\vTransaction\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12$\n" +
 	"\x0esubmit_time_ms\x18\x02 \x01(\x03R\fsubmitTimeMs\x12\x1f\n" +
@@ -6144,21 +6230,30 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06schema\x18\x17 \x01(\aR\x06schema\x120\n" +
 	"\n" +
 	"kept_roles\x18\x1e \x03(\v2\x11.rkcy.v1.KeptRoleR\tkeptRoles\x12$\n" +
-	"\x04live\x18\x1f \x01(\x0e2\x10.rkcy.v1.LiveRunR\x04live\x12&\n" +
+	"\x04live\x18\x1f \x01(\x0e2\x10.rkcy.v1.LiveRunR\x04live\x12\x18\n" +
+	"\asharers\x18( \x03(\tR\asharers\x12&\n" +
 	"\x0foriginal_due_ms\x18  \x01(\x03R\roriginalDueMs\x12\x16\n" +
 	"\x06secret\x18d \x01(\fR\x06secret\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe1\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xfa\x01\n" +
 	"\aReadSet\x12\x1a\n" +
 	"\bconcerns\x18\x01 \x03(\tR\bconcerns\x12\x1c\n" +
 	"\tinstances\x18\x02 \x03(\x06R\tinstances\x12\x1a\n" +
 	"\bversions\x18\x03 \x03(\x04R\bversions\x12\x16\n" +
 	"\x06caller\x18\x04 \x01(\bR\x06caller\x12\x1b\n" +
-	"\x06config\x18\x05 \x01(\x04H\x00R\x06config\x88\x01\x01\x12'\n" +
-	"\x05roles\x18\x06 \x03(\v2\x11.rkcy.v1.KeptRoleR\x05roles\x12\x17\n" +
-	"\awork_ns\x18\a \x01(\x03R\x06workNsB\t\n" +
-	"\a_config\"0\n" +
+	"\x06config\x18\x05 \x01(\x04H\x00R\x06config\x88\x01\x01\x12(\n" +
+	"\x05roles\x18\x06 \x03(\v2\x12.rkcy.v1.RoleCheckR\x05roles\x12\x17\n" +
+	"\awork_ns\x18\a \x01(\x03R\x06workNs\x12\x16\n" +
+	"\x06unique\x18\x0f \x01(\bR\x06uniqueB\t\n" +
+	"\a_config\"\xae\x01\n" +
+	"\tRoleCheck\x12\x16\n" +
+	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x12\n" +
+	"\x04role\x18\x02 \x01(\tR\x04role\x129\n" +
+	"\asharers\x18\x03 \x03(\v2\x1f.rkcy.v1.RoleCheck.SharersEntryR\asharers\x1a:\n" +
+	"\fSharersEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"0\n" +
 	"\bKeptRole\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
 	"\x04role\x18\x02 \x01(\tR\x04role\"\xc3\x01\n" +
@@ -6557,12 +6652,13 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06Access\x12\x10\n" +
 	"\fACCESS_WRITE\x10\x00\x12\x0f\n" +
 	"\vACCESS_READ\x10\x01\x12\x0f\n" +
-	"\vACCESS_NONE\x10\x02*X\n" +
+	"\vACCESS_NONE\x10\x02*k\n" +
 	"\aLiveRun\x12\x11\n" +
 	"\rLIVE_RUN_NONE\x10\x00\x12\x12\n" +
 	"\x0eLIVE_RUN_FIRST\x10\x01\x12\x12\n" +
 	"\x0eLIVE_RUN_AGAIN\x10\x02\x12\x12\n" +
-	"\x0eLIVE_RUN_SMALL\x10\x03*I\n" +
+	"\x0eLIVE_RUN_SMALL\x10\x03\x12\x11\n" +
+	"\rLIVE_RUN_ONCE\x10\x04*I\n" +
 	"\x06Origin\x12\x16\n" +
 	"\x12ORIGIN_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eORIGIN_CREATED\x10\x01\x12\x13\n" +
@@ -6591,7 +6687,7 @@ func file_rkcy_v1_txn_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
+var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
 var file_rkcy_v1_txn_proto_goTypes = []any{
 	(Code)(0),                  // 0: rkcy.v1.Code
 	(Mode)(0),                  // 1: rkcy.v1.Mode
@@ -6608,170 +6704,173 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*ReplyTo)(nil),            // 12: rkcy.v1.ReplyTo
 	(*Transaction)(nil),        // 13: rkcy.v1.Transaction
 	(*ReadSet)(nil),            // 14: rkcy.v1.ReadSet
-	(*KeptRole)(nil),           // 15: rkcy.v1.KeptRole
-	(*Scheduled)(nil),          // 16: rkcy.v1.Scheduled
-	(*SchedulePayload)(nil),    // 17: rkcy.v1.SchedulePayload
-	(*CallChange)(nil),         // 18: rkcy.v1.CallChange
-	(*Idempotency)(nil),        // 19: rkcy.v1.Idempotency
-	(*RedriveAttempt)(nil),     // 20: rkcy.v1.RedriveAttempt
-	(*StepResult)(nil),         // 21: rkcy.v1.StepResult
-	(*Participant)(nil),        // 22: rkcy.v1.Participant
-	(*Visit)(nil),              // 23: rkcy.v1.Visit
-	(*Saga)(nil),               // 24: rkcy.v1.Saga
-	(*SentMarker)(nil),         // 25: rkcy.v1.SentMarker
-	(*Cancel)(nil),             // 26: rkcy.v1.Cancel
-	(*Retry)(nil),              // 27: rkcy.v1.Retry
-	(*Outcome)(nil),            // 28: rkcy.v1.Outcome
-	(*Marker)(nil),             // 29: rkcy.v1.Marker
-	(*ProcessRecord)(nil),      // 30: rkcy.v1.ProcessRecord
-	(*LocalVisit)(nil),         // 31: rkcy.v1.LocalVisit
-	(*End)(nil),                // 32: rkcy.v1.End
-	(*PositionRequest)(nil),    // 33: rkcy.v1.PositionRequest
-	(*Barrier)(nil),            // 34: rkcy.v1.Barrier
-	(*AggregatedRecord)(nil),   // 35: rkcy.v1.AggregatedRecord
-	(*InnerRecord)(nil),        // 36: rkcy.v1.InnerRecord
-	(*RecordHeader)(nil),       // 37: rkcy.v1.RecordHeader
-	(*Commit)(nil),             // 38: rkcy.v1.Commit
-	(*CommittedPartition)(nil), // 39: rkcy.v1.CommittedPartition
-	(*CommittedRecord)(nil),    // 40: rkcy.v1.CommittedRecord
-	(*Snapshot)(nil),           // 41: rkcy.v1.Snapshot
-	(*Received)(nil),           // 42: rkcy.v1.Received
-	(*MessageStream)(nil),      // 43: rkcy.v1.MessageStream
-	(*RequestSet)(nil),         // 44: rkcy.v1.RequestSet
-	(*Instance)(nil),           // 45: rkcy.v1.Instance
-	(*Lock)(nil),               // 46: rkcy.v1.Lock
-	(*Event)(nil),              // 47: rkcy.v1.Event
-	(*SuspendedVisit)(nil),     // 48: rkcy.v1.SuspendedVisit
-	(*CallState)(nil),          // 49: rkcy.v1.CallState
-	(*Delivery)(nil),           // 50: rkcy.v1.Delivery
-	(*IdempotencyRecord)(nil),  // 51: rkcy.v1.IdempotencyRecord
-	(*OutcomeBlock)(nil),       // 52: rkcy.v1.OutcomeBlock
-	(*IdempotencyBounds)(nil),  // 53: rkcy.v1.IdempotencyBounds
-	(*WaitingRetry)(nil),       // 54: rkcy.v1.WaitingRetry
-	(*StateRecord)(nil),        // 55: rkcy.v1.StateRecord
-	(*CallCursor)(nil),         // 56: rkcy.v1.CallCursor
-	(*Checkpoint)(nil),         // 57: rkcy.v1.Checkpoint
-	(*PoisonCandidate)(nil),    // 58: rkcy.v1.PoisonCandidate
-	(*Deferred)(nil),           // 59: rkcy.v1.Deferred
-	(*Response)(nil),           // 60: rkcy.v1.Response
-	(*FlowControl)(nil),        // 61: rkcy.v1.FlowControl
-	(*Throttle)(nil),           // 62: rkcy.v1.Throttle
-	(*CachedInstance)(nil),     // 63: rkcy.v1.CachedInstance
-	(*DeadLetter)(nil),         // 64: rkcy.v1.DeadLetter
-	(*Redrive)(nil),            // 65: rkcy.v1.Redrive
-	(*UpdatePayload)(nil),      // 66: rkcy.v1.UpdatePayload
-	(*RepairPayload)(nil),      // 67: rkcy.v1.RepairPayload
-	(*Empty)(nil),              // 68: rkcy.v1.Empty
-	nil,                        // 69: rkcy.v1.Error.DetailsEntry
-	nil,                        // 70: rkcy.v1.Transaction.HeadersEntry
+	(*RoleCheck)(nil),          // 15: rkcy.v1.RoleCheck
+	(*KeptRole)(nil),           // 16: rkcy.v1.KeptRole
+	(*Scheduled)(nil),          // 17: rkcy.v1.Scheduled
+	(*SchedulePayload)(nil),    // 18: rkcy.v1.SchedulePayload
+	(*CallChange)(nil),         // 19: rkcy.v1.CallChange
+	(*Idempotency)(nil),        // 20: rkcy.v1.Idempotency
+	(*RedriveAttempt)(nil),     // 21: rkcy.v1.RedriveAttempt
+	(*StepResult)(nil),         // 22: rkcy.v1.StepResult
+	(*Participant)(nil),        // 23: rkcy.v1.Participant
+	(*Visit)(nil),              // 24: rkcy.v1.Visit
+	(*Saga)(nil),               // 25: rkcy.v1.Saga
+	(*SentMarker)(nil),         // 26: rkcy.v1.SentMarker
+	(*Cancel)(nil),             // 27: rkcy.v1.Cancel
+	(*Retry)(nil),              // 28: rkcy.v1.Retry
+	(*Outcome)(nil),            // 29: rkcy.v1.Outcome
+	(*Marker)(nil),             // 30: rkcy.v1.Marker
+	(*ProcessRecord)(nil),      // 31: rkcy.v1.ProcessRecord
+	(*LocalVisit)(nil),         // 32: rkcy.v1.LocalVisit
+	(*End)(nil),                // 33: rkcy.v1.End
+	(*PositionRequest)(nil),    // 34: rkcy.v1.PositionRequest
+	(*Barrier)(nil),            // 35: rkcy.v1.Barrier
+	(*AggregatedRecord)(nil),   // 36: rkcy.v1.AggregatedRecord
+	(*InnerRecord)(nil),        // 37: rkcy.v1.InnerRecord
+	(*RecordHeader)(nil),       // 38: rkcy.v1.RecordHeader
+	(*Commit)(nil),             // 39: rkcy.v1.Commit
+	(*CommittedPartition)(nil), // 40: rkcy.v1.CommittedPartition
+	(*CommittedRecord)(nil),    // 41: rkcy.v1.CommittedRecord
+	(*Snapshot)(nil),           // 42: rkcy.v1.Snapshot
+	(*Received)(nil),           // 43: rkcy.v1.Received
+	(*MessageStream)(nil),      // 44: rkcy.v1.MessageStream
+	(*RequestSet)(nil),         // 45: rkcy.v1.RequestSet
+	(*Instance)(nil),           // 46: rkcy.v1.Instance
+	(*Lock)(nil),               // 47: rkcy.v1.Lock
+	(*Event)(nil),              // 48: rkcy.v1.Event
+	(*SuspendedVisit)(nil),     // 49: rkcy.v1.SuspendedVisit
+	(*CallState)(nil),          // 50: rkcy.v1.CallState
+	(*Delivery)(nil),           // 51: rkcy.v1.Delivery
+	(*IdempotencyRecord)(nil),  // 52: rkcy.v1.IdempotencyRecord
+	(*OutcomeBlock)(nil),       // 53: rkcy.v1.OutcomeBlock
+	(*IdempotencyBounds)(nil),  // 54: rkcy.v1.IdempotencyBounds
+	(*WaitingRetry)(nil),       // 55: rkcy.v1.WaitingRetry
+	(*StateRecord)(nil),        // 56: rkcy.v1.StateRecord
+	(*CallCursor)(nil),         // 57: rkcy.v1.CallCursor
+	(*Checkpoint)(nil),         // 58: rkcy.v1.Checkpoint
+	(*PoisonCandidate)(nil),    // 59: rkcy.v1.PoisonCandidate
+	(*Deferred)(nil),           // 60: rkcy.v1.Deferred
+	(*Response)(nil),           // 61: rkcy.v1.Response
+	(*FlowControl)(nil),        // 62: rkcy.v1.FlowControl
+	(*Throttle)(nil),           // 63: rkcy.v1.Throttle
+	(*CachedInstance)(nil),     // 64: rkcy.v1.CachedInstance
+	(*DeadLetter)(nil),         // 65: rkcy.v1.DeadLetter
+	(*Redrive)(nil),            // 66: rkcy.v1.Redrive
+	(*UpdatePayload)(nil),      // 67: rkcy.v1.UpdatePayload
+	(*RepairPayload)(nil),      // 68: rkcy.v1.RepairPayload
+	(*Empty)(nil),              // 69: rkcy.v1.Empty
+	nil,                        // 70: rkcy.v1.Error.DetailsEntry
+	nil,                        // 71: rkcy.v1.Transaction.HeadersEntry
+	nil,                        // 72: rkcy.v1.RoleCheck.SharersEntry
 }
 var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	0,   // 0: rkcy.v1.Error.code:type_name -> rkcy.v1.Code
-	69,  // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
+	70,  // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
 	2,   // 2: rkcy.v1.Step.access:type_name -> rkcy.v1.Access
-	21,  // 3: rkcy.v1.Step.result:type_name -> rkcy.v1.StepResult
+	22,  // 3: rkcy.v1.Step.result:type_name -> rkcy.v1.StepResult
 	11,  // 4: rkcy.v1.Step.precondition:type_name -> rkcy.v1.Precondition
 	8,   // 5: rkcy.v1.Step.wait:type_name -> rkcy.v1.Wait
 	7,   // 6: rkcy.v1.Step.calls:type_name -> rkcy.v1.Step
 	7,   // 7: rkcy.v1.StepList.steps:type_name -> rkcy.v1.Step
-	21,  // 8: rkcy.v1.ResultList.results:type_name -> rkcy.v1.StepResult
+	22,  // 8: rkcy.v1.ResultList.results:type_name -> rkcy.v1.StepResult
 	1,   // 9: rkcy.v1.Transaction.mode:type_name -> rkcy.v1.Mode
 	12,  // 10: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
 	7,   // 11: rkcy.v1.Transaction.call:type_name -> rkcy.v1.Step
-	70,  // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
-	19,  // 13: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
-	16,  // 14: rkcy.v1.Transaction.scheduled:type_name -> rkcy.v1.Scheduled
-	15,  // 15: rkcy.v1.Transaction.kept_roles:type_name -> rkcy.v1.KeptRole
+	71,  // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
+	20,  // 13: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
+	17,  // 14: rkcy.v1.Transaction.scheduled:type_name -> rkcy.v1.Scheduled
+	16,  // 15: rkcy.v1.Transaction.kept_roles:type_name -> rkcy.v1.KeptRole
 	3,   // 16: rkcy.v1.Transaction.live:type_name -> rkcy.v1.LiveRun
-	15,  // 17: rkcy.v1.ReadSet.roles:type_name -> rkcy.v1.KeptRole
-	6,   // 18: rkcy.v1.Scheduled.failure:type_name -> rkcy.v1.Error
-	7,   // 19: rkcy.v1.SchedulePayload.call:type_name -> rkcy.v1.Step
-	22,  // 20: rkcy.v1.Idempotency.coordinator:type_name -> rkcy.v1.Participant
-	20,  // 21: rkcy.v1.Idempotency.redrive:type_name -> rkcy.v1.RedriveAttempt
-	6,   // 22: rkcy.v1.StepResult.error:type_name -> rkcy.v1.Error
-	49,  // 23: rkcy.v1.StepResult.retry:type_name -> rkcy.v1.CallState
-	13,  // 24: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
-	7,   // 25: rkcy.v1.Visit.steps:type_name -> rkcy.v1.Step
-	22,  // 26: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
-	24,  // 27: rkcy.v1.Visit.saga:type_name -> rkcy.v1.Saga
-	7,   // 28: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
-	7,   // 29: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
-	7,   // 30: rkcy.v1.Visit.upgrades:type_name -> rkcy.v1.Step
-	7,   // 31: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
-	22,  // 32: rkcy.v1.Visit.turns:type_name -> rkcy.v1.Participant
-	14,  // 33: rkcy.v1.Visit.reads:type_name -> rkcy.v1.ReadSet
-	7,   // 34: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
-	6,   // 35: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
-	25,  // 36: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
-	0,   // 37: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
-	22,  // 38: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
-	29,  // 39: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
-	60,  // 40: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
-	25,  // 41: rkcy.v1.Outcome.markers:type_name -> rkcy.v1.SentMarker
-	23,  // 42: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
-	29,  // 43: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
-	28,  // 44: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
-	26,  // 45: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
-	27,  // 46: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
-	33,  // 47: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
-	34,  // 48: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
-	32,  // 49: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
-	31,  // 50: rkcy.v1.ProcessRecord.local_visit:type_name -> rkcy.v1.LocalVisit
-	12,  // 51: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
-	36,  // 52: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
-	37,  // 53: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
-	39,  // 54: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
-	40,  // 55: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
-	40,  // 56: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
-	40,  // 57: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
-	40,  // 58: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
-	37,  // 59: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
-	43,  // 60: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
-	44,  // 61: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
-	2,   // 62: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
-	45,  // 63: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
-	47,  // 64: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
-	4,   // 65: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
-	18,  // 66: rkcy.v1.Lock.calls:type_name -> rkcy.v1.CallChange
-	23,  // 67: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
-	2,   // 68: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
-	49,  // 69: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
-	60,  // 70: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
-	7,   // 71: rkcy.v1.Delivery.call:type_name -> rkcy.v1.Step
-	49,  // 72: rkcy.v1.Delivery.retry:type_name -> rkcy.v1.CallState
-	60,  // 73: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
-	54,  // 74: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
-	53,  // 75: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
-	12,  // 76: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
-	46,  // 77: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
-	48,  // 78: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
-	51,  // 79: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
-	26,  // 80: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
-	42,  // 81: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
-	41,  // 82: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	59,  // 83: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
-	57,  // 84: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
-	53,  // 85: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
-	56,  // 86: rkcy.v1.StateRecord.call_cursor:type_name -> rkcy.v1.CallCursor
-	58,  // 87: rkcy.v1.Checkpoint.poison_candidates:type_name -> rkcy.v1.PoisonCandidate
-	6,   // 88: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
-	22,  // 89: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	63,  // 90: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
-	29,  // 91: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
-	62,  // 92: rkcy.v1.Response.throttle:type_name -> rkcy.v1.Throttle
-	61,  // 93: rkcy.v1.Response.flow_control:type_name -> rkcy.v1.FlowControl
-	14,  // 94: rkcy.v1.Response.reads:type_name -> rkcy.v1.ReadSet
-	5,   // 95: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
-	13,  // 96: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
-	65,  // 97: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
-	20,  // 98: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
-	45,  // 99: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
-	45,  // 100: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
-	101, // [101:101] is the sub-list for method output_type
-	101, // [101:101] is the sub-list for method input_type
-	101, // [101:101] is the sub-list for extension type_name
-	101, // [101:101] is the sub-list for extension extendee
-	0,   // [0:101] is the sub-list for field type_name
+	15,  // 17: rkcy.v1.ReadSet.roles:type_name -> rkcy.v1.RoleCheck
+	72,  // 18: rkcy.v1.RoleCheck.sharers:type_name -> rkcy.v1.RoleCheck.SharersEntry
+	6,   // 19: rkcy.v1.Scheduled.failure:type_name -> rkcy.v1.Error
+	7,   // 20: rkcy.v1.SchedulePayload.call:type_name -> rkcy.v1.Step
+	23,  // 21: rkcy.v1.Idempotency.coordinator:type_name -> rkcy.v1.Participant
+	21,  // 22: rkcy.v1.Idempotency.redrive:type_name -> rkcy.v1.RedriveAttempt
+	6,   // 23: rkcy.v1.StepResult.error:type_name -> rkcy.v1.Error
+	50,  // 24: rkcy.v1.StepResult.retry:type_name -> rkcy.v1.CallState
+	13,  // 25: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
+	7,   // 26: rkcy.v1.Visit.steps:type_name -> rkcy.v1.Step
+	23,  // 27: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
+	25,  // 28: rkcy.v1.Visit.saga:type_name -> rkcy.v1.Saga
+	7,   // 29: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
+	7,   // 30: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
+	7,   // 31: rkcy.v1.Visit.upgrades:type_name -> rkcy.v1.Step
+	7,   // 32: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
+	23,  // 33: rkcy.v1.Visit.turns:type_name -> rkcy.v1.Participant
+	14,  // 34: rkcy.v1.Visit.reads:type_name -> rkcy.v1.ReadSet
+	7,   // 35: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
+	6,   // 36: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
+	26,  // 37: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
+	0,   // 38: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
+	23,  // 39: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
+	30,  // 40: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
+	61,  // 41: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
+	26,  // 42: rkcy.v1.Outcome.markers:type_name -> rkcy.v1.SentMarker
+	24,  // 43: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
+	30,  // 44: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
+	29,  // 45: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
+	27,  // 46: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
+	28,  // 47: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
+	34,  // 48: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
+	35,  // 49: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
+	33,  // 50: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
+	32,  // 51: rkcy.v1.ProcessRecord.local_visit:type_name -> rkcy.v1.LocalVisit
+	12,  // 52: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
+	37,  // 53: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
+	38,  // 54: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
+	40,  // 55: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
+	41,  // 56: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
+	41,  // 57: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
+	41,  // 58: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
+	41,  // 59: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
+	38,  // 60: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
+	44,  // 61: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
+	45,  // 62: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
+	2,   // 63: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
+	46,  // 64: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
+	48,  // 65: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
+	4,   // 66: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
+	19,  // 67: rkcy.v1.Lock.calls:type_name -> rkcy.v1.CallChange
+	24,  // 68: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
+	2,   // 69: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
+	50,  // 70: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
+	61,  // 71: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
+	7,   // 72: rkcy.v1.Delivery.call:type_name -> rkcy.v1.Step
+	50,  // 73: rkcy.v1.Delivery.retry:type_name -> rkcy.v1.CallState
+	61,  // 74: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
+	55,  // 75: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
+	54,  // 76: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
+	12,  // 77: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
+	47,  // 78: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
+	49,  // 79: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
+	52,  // 80: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
+	27,  // 81: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
+	43,  // 82: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
+	42,  // 83: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
+	60,  // 84: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
+	58,  // 85: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
+	54,  // 86: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
+	57,  // 87: rkcy.v1.StateRecord.call_cursor:type_name -> rkcy.v1.CallCursor
+	59,  // 88: rkcy.v1.Checkpoint.poison_candidates:type_name -> rkcy.v1.PoisonCandidate
+	6,   // 89: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
+	23,  // 90: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
+	64,  // 91: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
+	30,  // 92: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
+	63,  // 93: rkcy.v1.Response.throttle:type_name -> rkcy.v1.Throttle
+	62,  // 94: rkcy.v1.Response.flow_control:type_name -> rkcy.v1.FlowControl
+	14,  // 95: rkcy.v1.Response.reads:type_name -> rkcy.v1.ReadSet
+	5,   // 96: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
+	13,  // 97: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
+	66,  // 98: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
+	21,  // 99: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
+	46,  // 100: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
+	46,  // 101: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
+	102, // [102:102] is the sub-list for method output_type
+	102, // [102:102] is the sub-list for method input_type
+	102, // [102:102] is the sub-list for extension type_name
+	102, // [102:102] is the sub-list for extension extendee
+	0,   // [0:102] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }
@@ -6780,7 +6879,7 @@ func file_rkcy_v1_txn_proto_init() {
 		return
 	}
 	file_rkcy_v1_txn_proto_msgTypes[8].OneofWrappers = []any{}
-	file_rkcy_v1_txn_proto_msgTypes[24].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[25].OneofWrappers = []any{
 		(*ProcessRecord_Visit)(nil),
 		(*ProcessRecord_Marker)(nil),
 		(*ProcessRecord_Outcome)(nil),
@@ -6791,13 +6890,13 @@ func file_rkcy_v1_txn_proto_init() {
 		(*ProcessRecord_End)(nil),
 		(*ProcessRecord_LocalVisit)(nil),
 	}
-	file_rkcy_v1_txn_proto_msgTypes[36].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[37].OneofWrappers = []any{
 		(*Received_Stream)(nil),
 		(*Received_Requests)(nil),
 		(*Received_Evicted)(nil),
 	}
-	file_rkcy_v1_txn_proto_msgTypes[40].OneofWrappers = []any{}
-	file_rkcy_v1_txn_proto_msgTypes[49].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[41].OneofWrappers = []any{}
+	file_rkcy_v1_txn_proto_msgTypes[50].OneofWrappers = []any{
 		(*StateRecord_Lock)(nil),
 		(*StateRecord_SuspendedVisit)(nil),
 		(*StateRecord_IdempotencyRecord)(nil),
@@ -6815,7 +6914,7 @@ func file_rkcy_v1_txn_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_txn_proto_rawDesc), len(file_rkcy_v1_txn_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   65,
+			NumMessages:   67,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -326,6 +326,7 @@ func (c *Calls) Finish(r *RequestCtx, st *status.Status) {
 	if r.Client != nil && r.Client.Caller.EndUser {
 		c.Admission.Budget(r.Client.Account).Charge(budget.Bytes(len(r.Body) + len(r.Response)))
 	}
+	r.memo.Store(nil)
 	r.Body = nil // a send queue may keep r, but must not keep its whole frame
 	if st == nil {
 		st = c.Memory.admitResponse(r)

@@ -20,11 +20,15 @@ type visibility struct {
 // mask returns the response of a unary method as the client of r may see it. An ETag is computed from the result.
 // It blocks only if resolve does, which may be nil.
 func (v *visibility) mask(r *RequestCtx, resolve access.Resolver, response proto.Message) (proto.Message, error) {
-	if r.Target.appliesRules || r.Conn.tunneled { // the calling edge masks what it passes on to its client
+	if !r.needsRules() {
 		return response, nil
 	}
 	return v.rules.FilterResolving(r.Client.Caller, resolve, response)
 }
+
+// needsRules reports whether the gateway applies the visibility rules to the response of r. A calling edge masks what it passes
+// on to its client.
+func (r *RequestCtx) needsRules() bool { return !r.Target.appliesRules && !r.Conn.tunneled }
 
 // resolverOf returns the resolver for the response of r, which may be nil. A write has committed by then, so its response
 // waits for a membership as long as the client does.

@@ -17,7 +17,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -206,6 +205,7 @@ func (s *fastPath) prepare(r *RequestCtx, out *txnsubmit.Request) (ok bool) {
 	case len(key) > txnlimit.MaxIdempotencyKeyBytes || !utf8.ValidString(key), !txnctx.MayUseKey(txnctx.Caller(r.Client.Caller), key):
 		return false
 	case m.ReadOnly: // a retried read returns current data
+		out.Unshared = true
 		return true
 	}
 	out.Key, out.Fingerprint = key, fingerprint(m.Name, nil, codec.Canonical(m.Input, body))
@@ -244,6 +244,7 @@ func (w *waiter) Finished(result txn.Result, err error) {
 	r := (*RequestCtx)(w)
 	s := r.Target.fastPath
 	if err == nil {
+		r.memo.Store(r.txn.TakeMemo())
 		r.setHeader(TxnIDKey, result.ID.String())
 		if result.Repeated {
 			r.setHeader(ReplayedKey, "true")
@@ -286,7 +287,7 @@ func (s *fastPath) respond(r *RequestCtx, resolve access.Resolver, result *txn.R
 
 // setResponse sets the response and its ETag. The worker's bytes go to the client as they are, unless they must be
 // masked, converted to JSON, or hashed.
-func (s *fastPath) setResponse(r *RequestCtx, resolve access.Resolver, result *txn.Result) (err error) {
+func (s *fastPath) setResponse(r *RequestCtx, resolve access.Resolver, result *txn.Result) error {
 	hashed := r.access == rkcyv1.Access_ACCESS_READ && result.Version > 0
 	if !r.Client.Caller.EndUser && r.Conn.Codec == frame.Proto && !hashed {
 		r.Response = result.Value
@@ -295,20 +296,13 @@ func (s *fastPath) setResponse(r *RequestCtx, resolve access.Resolver, result *t
 		}
 		return r.setTag(result.Version, nil)
 	}
-	out := r.Target.Output.New().Interface()
-	if err := codec.UnmarshalUntrusted(result.Value, out); err != nil { // an older program may have stored it
-		return txn.Errorf(errcode.Internal, "the result is not a %s: %w", r.Target.Output.Descriptor().FullName(), err)
-	}
-	out, err = s.invoker.visibility.mask(r, resolve, out)
+	out, err := s.invoker.render(r, resolve, result, hashed)
 	if err != nil {
 		return err
 	}
-	r.Response, err = encodeBody(r.Conn.Codec, out, s.invoker.logger)
-	if err != nil {
-		return err
+	r.Response = out.body
+	if out.tag != "" {
+		r.setHeader(ETagKey, out.tag)
 	}
-	if !hashed {
-		out = nil
-	}
-	return r.setTag(result.Version, out)
+	return nil
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
@@ -78,6 +79,9 @@ func (c *Invoker) callHandler(r *RequestCtx) (st *status.Status) {
 	if r.Submitted != nil {
 		ctx = txnsubmit.WithSubmitted(ctx, r.Submitted)
 	}
+	if r.Conn.Codec == frame.JSON {
+		ctx = txnsubmit.WithMemo(ctx, &r.memo)
+	}
 	around := func(ctx context.Context, in any, info *grpc.UnaryServerInfo, end grpc.UnaryHandler) (any, error) {
 		ctx, err := c.visibility.withReveal(ctx, r, in)
 		if err != nil {
@@ -94,7 +98,7 @@ func (c *Invoker) callHandler(r *RequestCtx) (st *status.Status) {
 		return nil
 	}
 	if response, ok := out.(proto.Message); err == nil && ok && response.ProtoReflect().IsValid() {
-		r.Response, err = encodeBody(r.Conn.Codec, response, c.logger)
+		r.Response, err = c.encodeResponse(r, response)
 		err = r.Target.responseError(err)
 	} else if err == nil {
 		err = r.Target.responseError(errors.New("the method returned neither a response nor an error"))

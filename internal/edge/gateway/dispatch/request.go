@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.opentelemetry.io/otel/trace"
@@ -169,6 +170,8 @@ type RequestCtx struct {
 	// txn and access describe the transaction of a call on the fast path.
 	txn    txnsubmit.Call
 	access rkcyv1.Access
+	// memo belongs to the last result that the call has shared with others, until the call has finished.
+	memo atomic.Pointer[txnsubmit.Memo]
 	progress
 }
 

@@ -262,7 +262,7 @@ func withIdempotency(ctx context.Context, m *Method, in any, hasPassword bool) (
 		return nil, txn.Errorf(errcode.InvalidArgument, "%s is given %d times; send it only once", IdempotencyKey, len(keys))
 	case m.ReadOnly: // only validate the key: a retried read returns current data
 		_, err := txn.WithIdempotency(ctx, keys[0], nil)
-		return ctx, err
+		return txnsubmit.WithoutSharing(ctx), err
 	case hasPassword: // nothing of the request may be hashed, because any other field could repeat the password
 		sum := fingerprint(m.Name, []byte("password"), nil)
 		return txn.WithIdempotency(ctx, keys[0], sum[:])

@@ -521,9 +521,11 @@ func (x *Ref) GetId() string {
 }
 
 type Folder struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Doc           *Doc                   `protobuf:"bytes,1,opt,name=doc,proto3" json:"doc,omitempty"`
-	Invoice       *Invoice               `protobuf:"bytes,2,opt,name=invoice,proto3" json:"invoice,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Doc     *Doc                   `protobuf:"bytes,1,opt,name=doc,proto3" json:"doc,omitempty"`
+	Invoice *Invoice               `protobuf:"bytes,2,opt,name=invoice,proto3" json:"invoice,omitempty"`
+	// No rule hides this text.
+	Summary       string `protobuf:"bytes,3,opt,name=summary,proto3" json:"summary,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -572,6 +574,13 @@ func (x *Folder) GetInvoice() *Invoice {
 	return nil
 }
 
+func (x *Folder) GetSummary() string {
+	if x != nil {
+		return x.Summary
+	}
+	return ""
+}
+
 var File_team_v1_team_proto protoreflect.FileDescriptor
 
 const file_team_v1_team_proto_rawDesc = "" +
@@ -614,10 +623,11 @@ const file_team_v1_team_proto_rawDesc = "" +
 	"\x03org\x18\x02 \x01(\tR\x03org\x12\x12\n" +
 	"\x04text\x18\x03 \x01(\tR\x04text:\x16\xa2\x86\x19\x12\x82\x01\x0f\x1a\x03org2\x01*B\x05ADMIN\"\x15\n" +
 	"\x03Ref\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"T\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"n\n" +
 	"\x06Folder\x12\x1e\n" +
 	"\x03doc\x18\x01 \x01(\v2\f.team.v1.DocR\x03doc\x12*\n" +
-	"\ainvoice\x18\x02 \x01(\v2\x10.team.v1.InvoiceR\ainvoice*)\n" +
+	"\ainvoice\x18\x02 \x01(\v2\x10.team.v1.InvoiceR\ainvoice\x12\x18\n" +
+	"\asummary\x18\x03 \x01(\tR\asummary*)\n" +
 	"\x04Role\x12\n" +
 	"\n" +
 	"\x06VIEWER\x10\x00\x12\n" +
@@ -627,7 +637,7 @@ const file_team_v1_team_proto_rawDesc = "" +
 	"\vDocCommands\x12#\n" +
 	"\x05Quote\x12\f.team.v1.Ref\x1a\f.team.v1.Doc\x12,\n" +
 	"\x04Mail\x12\f.team.v1.Ref\x1a\f.team.v1.Ref\"\b\xba\x86\x19\x04\x18\x01\"\x00\x1a\t\xb2\x86\x19\x05\n" +
-	"\x03Doc2\xa2\b\n" +
+	"\x03Doc2\xef\b\n" +
 	"\x04Team\x12B\n" +
 	"\x05Found\x12\f.team.v1.Org\x1a\f.team.v1.Org\"\x1dʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/orgs\x12\\\n" +
 	"\x06Invite\x12\x13.team.v1.Invitation\x1a\x17.team.v1.InvitationCode\"$ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x14:\x01*\"\x0f/v1/invitations\x12T\n" +
@@ -643,7 +653,8 @@ const file_team_v1_team_proto_rawDesc = "" +
 	"\tImprovise\x12\f.team.v1.Ref\x1a\f.team.v1.Ref\"\x06\xf2\x86\x19\x020\x01\x12F\n" +
 	"\tCreateDoc\x12\f.team.v1.Doc\x1a\f.team.v1.Doc\"\x1dІ\x19\x01\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/docs\x12R\n" +
 	"\vReadInvoice\x12\f.team.v1.Ref\x1a\x10.team.v1.Invoice\"#І\x19\x02\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x13\x12\x11/v1/invoices/{id}\x12K\n" +
-	"\x06Gather\x12\f.team.v1.Ref\x1a\x0f.team.v1.Folder\"\"ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x12\"\x10/v1/folders/{id}\x12R\n" +
+	"\x06Gather\x12\f.team.v1.Ref\x1a\x0f.team.v1.Folder\"\"ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x12\"\x10/v1/folders/{id}\x12K\n" +
+	"\x05Board\x12\f.team.v1.Ref\x1a\x0f.team.v1.Folder\"#ʆ\x19\x02\x10\x01\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x11\x12\x0f/v1/boards/{id}\x12R\n" +
 	"\x06Follow\x12\f.team.v1.Ref\x1a\x0f.team.v1.Folder\"'\xf2\x86\x19\x04\x10\x010\x01\x82\xd3\xe4\x93\x02\x19\x12\x17/v1/folders/{id}:follow0\x01BEZCgithub.com/rocketcycle/rocketcycle/test/access/proto/team/v1;teamv1b\x06proto3"
 
 var (
@@ -692,25 +703,27 @@ var file_team_v1_team_proto_depIdxs = []int32{
 	5,  // 16: team.v1.Team.CreateDoc:input_type -> team.v1.Doc
 	8,  // 17: team.v1.Team.ReadInvoice:input_type -> team.v1.Ref
 	8,  // 18: team.v1.Team.Gather:input_type -> team.v1.Ref
-	8,  // 19: team.v1.Team.Follow:input_type -> team.v1.Ref
-	5,  // 20: team.v1.DocCommands.Quote:output_type -> team.v1.Doc
-	8,  // 21: team.v1.DocCommands.Mail:output_type -> team.v1.Ref
-	1,  // 22: team.v1.Team.Found:output_type -> team.v1.Org
-	4,  // 23: team.v1.Team.Invite:output_type -> team.v1.InvitationCode
-	2,  // 24: team.v1.Team.Accept:output_type -> team.v1.Member
-	2,  // 25: team.v1.Team.SetRole:output_type -> team.v1.Member
-	2,  // 26: team.v1.Team.Remove:output_type -> team.v1.Member
-	2,  // 27: team.v1.Team.Leave:output_type -> team.v1.Member
-	1,  // 28: team.v1.Team.Dissolve:output_type -> team.v1.Org
-	8,  // 29: team.v1.Team.DeleteTasks:output_type -> team.v1.Ref
-	8,  // 30: team.v1.Team.DeleteTaskBatch:output_type -> team.v1.Ref
-	8,  // 31: team.v1.Team.Improvise:output_type -> team.v1.Ref
-	5,  // 32: team.v1.Team.CreateDoc:output_type -> team.v1.Doc
-	7,  // 33: team.v1.Team.ReadInvoice:output_type -> team.v1.Invoice
-	9,  // 34: team.v1.Team.Gather:output_type -> team.v1.Folder
-	9,  // 35: team.v1.Team.Follow:output_type -> team.v1.Folder
-	20, // [20:36] is the sub-list for method output_type
-	4,  // [4:20] is the sub-list for method input_type
+	8,  // 19: team.v1.Team.Board:input_type -> team.v1.Ref
+	8,  // 20: team.v1.Team.Follow:input_type -> team.v1.Ref
+	5,  // 21: team.v1.DocCommands.Quote:output_type -> team.v1.Doc
+	8,  // 22: team.v1.DocCommands.Mail:output_type -> team.v1.Ref
+	1,  // 23: team.v1.Team.Found:output_type -> team.v1.Org
+	4,  // 24: team.v1.Team.Invite:output_type -> team.v1.InvitationCode
+	2,  // 25: team.v1.Team.Accept:output_type -> team.v1.Member
+	2,  // 26: team.v1.Team.SetRole:output_type -> team.v1.Member
+	2,  // 27: team.v1.Team.Remove:output_type -> team.v1.Member
+	2,  // 28: team.v1.Team.Leave:output_type -> team.v1.Member
+	1,  // 29: team.v1.Team.Dissolve:output_type -> team.v1.Org
+	8,  // 30: team.v1.Team.DeleteTasks:output_type -> team.v1.Ref
+	8,  // 31: team.v1.Team.DeleteTaskBatch:output_type -> team.v1.Ref
+	8,  // 32: team.v1.Team.Improvise:output_type -> team.v1.Ref
+	5,  // 33: team.v1.Team.CreateDoc:output_type -> team.v1.Doc
+	7,  // 34: team.v1.Team.ReadInvoice:output_type -> team.v1.Invoice
+	9,  // 35: team.v1.Team.Gather:output_type -> team.v1.Folder
+	9,  // 36: team.v1.Team.Board:output_type -> team.v1.Folder
+	9,  // 37: team.v1.Team.Follow:output_type -> team.v1.Folder
+	21, // [21:38] is the sub-list for method output_type
+	4,  // [4:21] is the sub-list for method input_type
 	4,  // [4:4] is the sub-list for extension type_name
 	4,  // [4:4] is the sub-list for extension extendee
 	0,  // [0:4] is the sub-list for field type_name

@@ -232,7 +232,7 @@ func (c MemberCalls) AsCaller() MemberCalls { return MemberCalls{rkcyimpl.AsCall
 // of the tenant or, if roles are given, has none of them. It sees the membership as it was before the
 // transaction. The function must return any error.
 func (c MemberCalls) RequireRole(tenant string, roles ...Role) error {
-	return rkcyimpl.RequireRole(c.tx, MemberConcern, txn.JoinKey(tenant, c.tx.Caller().Name), roles)
+	return rkcyimpl.RequireRole(c.tx, MemberConcern, txn.JoinKey(tenant, ""), roles)
 }
 
 // Create calls the step MemberCreate.
@@ -1154,6 +1154,13 @@ func TeamGather(in *Ref) txn.TypedStep[*Folder] {
 	return txn.Invoke[*Folder](txn.Function{Name: "team.v1.Team.Gather"}, in)
 }
 
+// TeamBoard returns a step that calls the function Board.
+//
+// Shows an organization to its members. What it says depends on their role.
+func TeamBoard(in *Ref) txn.TypedStep[*Folder] {
+	return txn.Invoke[*Folder](txn.Function{Name: "team.v1.Team.Board", ReadOnly: true}, in)
+}
+
 // TeamHandler implements Team. Its methods are called concurrently. A method that takes
 // a txn.Tx or a txn.Saga runs in a processor and must be deterministic. Any other method runs in an edge.
 type TeamHandler interface {
@@ -1175,6 +1182,8 @@ type TeamHandler interface {
 	Improvise(ctx context.Context, runner txn.Runner, in *Ref) (*Ref, error)
 	// Returns a tenant's plan and invoice, without checking the caller.
 	Gather(tx txn.Tx, in *Ref) (*Folder, error)
+	// Shows an organization to its members. What it says depends on their role.
+	Board(tx txn.Tx, in *Ref) (*Folder, error)
 	// Sends the result of Gather.
 	Follow(runner txn.Runner, in *Ref, stream grpc.ServerStreamingServer[Folder]) error
 }
@@ -1208,7 +1217,9 @@ func NewTeam(h TeamHandler) service.Definition {
 		txn.NewFunction("team.v1.Team.DeleteTasks", h.DeleteTasks),
 		txn.NewFunction("team.v1.Team.DeleteTaskBatch", h.DeleteTaskBatch),
 		txn.NewFunction("team.v1.Team.Gather", h.Gather),
+		txn.NewFunction("team.v1.Team.Board", h.Board),
 	}
+	d.Functions[10].ReadOnly = true // Board
 	return d
 }
 
@@ -1317,6 +1328,14 @@ func (*teamEdge) stepGather(in *Ref) (none txn.TypedStep[*Folder], _ error) {
 	return TeamGather(in), nil
 }
 
+func (s *teamEdge) Board(ctx context.Context, in *Ref) (*Folder, error) {
+	return rkcyimpl.Run(ctx, s.runner, s.stepBoard, in)
+}
+
+func (*teamEdge) stepBoard(in *Ref) (none txn.TypedStep[*Folder], _ error) {
+	return TeamBoard(in), nil
+}
+
 func (s *teamEdge) Follow(in *Ref, stream grpc.ServerStreamingServer[Folder]) error {
 	return s.handler.Follow(s.runner, in, stream)
 }
@@ -1335,5 +1354,6 @@ func (s *teamEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
 		"CreateDoc":   rkcyimpl.NewMethod(s.stepCreateDoc, false),
 		"ReadInvoice": rkcyimpl.NewMethod(s.stepReadInvoice, false),
 		"Gather":      rkcyimpl.NewMethod(s.stepGather, true),
+		"Board":       rkcyimpl.NewMethod(s.stepBoard, true),
 	}
 }

@@ -176,6 +176,7 @@ const (
 	Team_CreateDoc_FullMethodName       = "/team.v1.Team/CreateDoc"
 	Team_ReadInvoice_FullMethodName     = "/team.v1.Team/ReadInvoice"
 	Team_Gather_FullMethodName          = "/team.v1.Team/Gather"
+	Team_Board_FullMethodName           = "/team.v1.Team/Board"
 	Team_Follow_FullMethodName          = "/team.v1.Team/Follow"
 )
 
@@ -203,6 +204,8 @@ type TeamClient interface {
 	ReadInvoice(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Invoice, error)
 	// Returns a tenant's plan and invoice, without checking the caller.
 	Gather(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Folder, error)
+	// Shows an organization to its members. What it says depends on their role.
+	Board(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Folder, error)
 	// Sends the result of Gather.
 	Follow(ctx context.Context, in *Ref, opts ...grpc.CallOption) (grpc.ServerStreamingClient[Folder], error)
 }
@@ -345,6 +348,16 @@ func (c *teamClient) Gather(ctx context.Context, in *Ref, opts ...grpc.CallOptio
 	return out, nil
 }
 
+func (c *teamClient) Board(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Folder, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Folder)
+	err := c.cc.Invoke(ctx, Team_Board_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *teamClient) Follow(ctx context.Context, in *Ref, opts ...grpc.CallOption) (grpc.ServerStreamingClient[Folder], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &Team_ServiceDesc.Streams[0], Team_Follow_FullMethodName, cOpts...)
@@ -388,6 +401,8 @@ type TeamServer interface {
 	ReadInvoice(context.Context, *Ref) (*Invoice, error)
 	// Returns a tenant's plan and invoice, without checking the caller.
 	Gather(context.Context, *Ref) (*Folder, error)
+	// Shows an organization to its members. What it says depends on their role.
+	Board(context.Context, *Ref) (*Folder, error)
 	// Sends the result of Gather.
 	Follow(*Ref, grpc.ServerStreamingServer[Folder]) error
 	mustEmbedUnimplementedTeamServer()
@@ -438,6 +453,9 @@ func (UnimplementedTeamServer) ReadInvoice(context.Context, *Ref) (*Invoice, err
 }
 func (UnimplementedTeamServer) Gather(context.Context, *Ref) (*Folder, error) {
 	return nil, status.Error(codes.Unimplemented, "method Gather not implemented")
+}
+func (UnimplementedTeamServer) Board(context.Context, *Ref) (*Folder, error) {
+	return nil, status.Error(codes.Unimplemented, "method Board not implemented")
 }
 func (UnimplementedTeamServer) Follow(*Ref, grpc.ServerStreamingServer[Folder]) error {
 	return status.Error(codes.Unimplemented, "method Follow not implemented")
@@ -697,6 +715,24 @@ func _Team_Gather_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Team_Board_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Ref)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TeamServer).Board(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Team_Board_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TeamServer).Board(ctx, req.(*Ref))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Team_Follow_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(Ref)
 	if err := stream.RecvMsg(m); err != nil {
@@ -766,6 +802,10 @@ var Team_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Gather",
 			Handler:    _Team_Gather_Handler,
+		},
+		{
+			MethodName: "Board",
+			Handler:    _Team_Board_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -172,6 +172,7 @@ func (m *Folder) CloneVT() *Folder {
 	r := new(Folder)
 	r.Doc = m.Doc.CloneVT()
 	r.Invoice = m.Invoice.CloneVT()
+	r.Summary = m.Summary
 	if len(m.unknownFields) > 0 {
 		r.unknownFields = make([]byte, len(m.unknownFields))
 		copy(r.unknownFields, m.unknownFields)
@@ -378,6 +379,9 @@ func (this *Folder) EqualVT(that *Folder) bool {
 		return false
 	}
 	if !this.Invoice.EqualVT(that.Invoice) {
+		return false
+	}
+	if this.Summary != that.Summary {
 		return false
 	}
 	return string(this.unknownFields) == string(that.unknownFields)
@@ -816,6 +820,13 @@ func (m *Folder) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if len(m.Summary) > 0 {
+		i -= len(m.Summary)
+		copy(dAtA[i:], m.Summary)
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.Summary)))
+		i--
+		dAtA[i] = 0x1a
+	}
 	if m.Invoice != nil {
 		size, err := m.Invoice.MarshalToSizedBufferVT(dAtA[:i])
 		if err != nil {
@@ -1004,6 +1015,10 @@ func (m *Folder) SizeVT() (n int) {
 	}
 	if m.Invoice != nil {
 		l = m.Invoice.SizeVT()
+		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	l = len(m.Summary)
+	if l > 0 {
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
 	n += len(m.unknownFields)
@@ -2088,6 +2103,38 @@ func (m *Folder) UnmarshalVT(dAtA []byte) error {
 			if err := m.Invoice.UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
 				return err
 			}
+			iNdEx = postIndex
+		case 3:
+			if wireType != 2 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Summary", wireType)
+			}
+			var stringLen uint64
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				stringLen |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			intStringLen := int(stringLen)
+			if intStringLen < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			postIndex := iNdEx + intStringLen
+			if postIndex < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			if postIndex > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.Summary = string(dAtA[iNdEx:postIndex])
 			iNdEx = postIndex
 		default:
 			iNdEx = preIndex

@@ -387,7 +387,7 @@ func (c MemberCalls) AsCaller() MemberCalls { return MemberCalls{rkcyimpl.AsCall
 // of the tenant or, if roles are given, has none of them. It sees the membership as it was before the
 // transaction. The function must return any error.
 func (c MemberCalls) RequireRole(tenant string, roles ...string) error {
-	return rkcyimpl.RequireRole(c.tx, MemberConcern, txn.JoinKey(tenant, c.tx.Caller().Name), roles)
+	return rkcyimpl.RequireRole(c.tx, MemberConcern, txn.JoinKey(tenant, ""), roles)
 }
 
 // Create calls the step MemberCreate.

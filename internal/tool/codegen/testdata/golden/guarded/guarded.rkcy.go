@@ -823,7 +823,7 @@ func (c RankCalls) AsCaller() RankCalls { return RankCalls{rkcyimpl.AsCaller(c.t
 // of the tenant or, if roles are given, has none of them. It sees the membership as it was before the
 // transaction. The function must return any error.
 func (c RankCalls) RequireRole(tenant string, roles ...string) error {
-	return rkcyimpl.RequireRole(c.tx, RankConcern, txn.JoinKey(c.tx.Caller().Name, tenant), roles)
+	return rkcyimpl.RequireRole(c.tx, RankConcern, txn.JoinKey("", tenant), roles)
 }
 
 // Create calls the step RankCreate.

@@ -1,0 +1,48 @@
+package access
+
+import (
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+)
+
+// Decisions lists the levels that an end user has had for the instances in a message. Nothing else about that user has affected
+// the filtered message, so another end user with the same levels can have it too.
+type Decisions struct {
+	instances []ruledInstance
+	levels    []byte
+}
+
+type ruledInstance struct {
+	rule     *Rule
+	instance proto.Message
+}
+
+// FilterRecording is like FilterResolving, but also returns its decisions, which refer to parts of m.
+func (rs *Rules) FilterRecording(c txn.Caller, resolve Resolver, m proto.Message) (proto.Message, *Decisions, error) {
+	v := viewer{Caller: c, resolution: &resolution{resolve: resolve}, decisions: &Decisions{}}
+	m = rs.filterFor(v, m)
+	if v.err != nil {
+		return nil, nil, v.err
+	}
+	return m, v.decisions, nil
+}
+
+func (d *Decisions) add(rule *Rule, instance proto.Message, level Level) {
+	d.instances = append(d.instances, ruledInstance{rule, instance})
+	d.levels = append(d.levels, byte(level))
+}
+
+// Key returns a text that is equal for equal decisions about one message.
+func (d *Decisions) Key() string { return string(d.levels) }
+
+// HoldFor reports whether the end user c has the same levels. That costs far less than filtering the message.
+func (d *Decisions) HoldFor(c txn.Caller, resolve Resolver) (bool, error) {
+	for i, at := range d.instances {
+		member, err := resolve.Caller(c, at.rule, at.instance)
+		if err != nil || at.rule.Level(member, at.instance) != Level(d.levels[i]) {
+			return false, err
+		}
+	}
+	return true, nil
+}

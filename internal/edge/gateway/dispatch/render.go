@@ -1,0 +1,129 @@
+package dispatch
+
+import (
+	"crypto/sha256"
+	"sync/atomic"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// Decoding, masking and encoding a result can cost more than its run. The calls that have shared the run therefore share
+// that work too, as far as they get the same bytes. See docs/design/reads.md#shared-runs.
+
+// rendering is a response as the client gets it.
+type rendering struct {
+	body []byte
+	// tag is the ETag, or "".
+	tag string
+}
+
+// sharedResult is a result that several calls of one method have, in one codec.
+type sharedResult struct {
+	message proto.Message
+	// last is the rendering for the last end user who needed another one. Most of the others can have it too.
+	last atomic.Pointer[maskedRendering]
+}
+
+type maskedRendering struct {
+	rendering
+	decisions *access.Decisions
+}
+
+// These are the keys in a txnsubmit.Memo.
+type (
+	// resultKey has a *sharedResult.
+	resultKey struct {
+		method *Method
+		codec  frame.Codec
+		masked bool
+	}
+	// renderingKey has the rendering of that result after the decisions with the given key.
+	renderingKey struct {
+		resultKey
+		decisions string
+	}
+	// jsonKey has the JSON of the message with the given type and hash.
+	jsonKey struct {
+		message protoreflect.MessageDescriptor
+		sum     [sha256.Size]byte
+	}
+)
+
+// render turns the result of a call on the fast path into its response. hashed says whether its ETag covers the body.
+func (c *Invoker) render(r *RequestCtx, resolve access.Resolver, result *txn.Result, hashed bool) (rendering, error) {
+	memo, caller := r.memo.Load(), r.Client.Caller
+	key := resultKey{r.Target, r.Conn.Codec, caller.EndUser && r.needsRules()}
+	shared, err := txnsubmit.Memoize(memo, key, func() (*sharedResult, error) {
+		out := r.Target.Output.New().Interface()
+		if err := codec.UnmarshalUntrusted(result.Value, out); err != nil { // an older program may have stored it
+			return nil, txn.Errorf(errcode.Internal, "the result is not a %s: %w", r.Target.Output.Descriptor().FullName(), err)
+		}
+		return &sharedResult{message: out}, nil
+	})
+	if err != nil {
+		return rendering{}, err
+	}
+	encode := func(m proto.Message, decisions string) (rendering, error) {
+		return txnsubmit.Memoize(memo, renderingKey{key, decisions}, func() (rendering, error) {
+			return c.encode(key.codec, m, result.Version, hashed)
+		})
+	}
+	if memo == nil || !key.masked {
+		out, err := c.visibility.mask(r, resolve, shared.message)
+		if err != nil {
+			return rendering{}, err
+		}
+		return encode(out, "")
+	}
+
+	if last := shared.last.Load(); last != nil {
+		if same, err := last.decisions.HoldFor(caller, resolve); same || err != nil {
+			return last.rendering, err
+		}
+	}
+	out, decisions, err := c.visibility.rules.FilterRecording(caller, resolve, shared.message)
+	if err != nil {
+		return rendering{}, err
+	}
+	own, err := encode(out, decisions.Key())
+	if err == nil {
+		shared.last.Store(&maskedRendering{own, decisions})
+	}
+	return own, err
+}
+
+// encode renders a response that needs no more masking.
+func (c *Invoker) encode(as frame.Codec, m proto.Message, version uint64, hashed bool) (out rendering, err error) {
+	out.body, err = encodeBody(as, m, c.logger)
+	if err != nil || version == 0 {
+		return out, err
+	}
+	if !hashed {
+		m = nil
+	}
+	out.tag, err = makeTag(version, m)
+	return out, err
+}
+
+// encodeResponse encodes what a method has returned. If the method has shared a run, other calls may have the same message,
+// and finding that out costs a small part of its JSON.
+func (c *Invoker) encodeResponse(r *RequestCtx, m proto.Message) ([]byte, error) {
+	memo := r.memo.Load()
+	if memo == nil {
+		return encodeBody(r.Conn.Codec, m, c.logger)
+	}
+	raw, err := codec.Marshal(m)
+	if err != nil || r.Conn.Codec != frame.JSON {
+		return raw, err
+	}
+	key := jsonKey{m.ProtoReflect().Descriptor(), sha256.Sum256(raw)}
+	return txnsubmit.Memoize(memo, key, func() ([]byte, error) { return encodeBody(frame.JSON, m, c.logger) })
+}
