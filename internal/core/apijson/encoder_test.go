@@ -82,6 +82,9 @@ func TestMarshalMatchesProtojsonOnRandomMessages(t *testing.T) {
 		  extensions 100 to 200;
 		}
 		extend Old { optional int32 second = 100; repeated string first = 101; }`)
+	extension := func(i int) protoreflect.FieldDescriptor {
+		return dynamicpb.NewExtensionType(file.Extensions().Get(i)).TypeDescriptor()
+	}
 	r, encoded := rand.New(rand.NewPCG(1, 2)), 0
 	const rounds = 300
 	for range rounds {
@@ -89,8 +92,8 @@ func TestMarshalMatchesProtojsonOnRandomMessages(t *testing.T) {
 		random.Message(r, sample)
 		random.Message(r, old)
 		if r.IntN(2) == 0 {
-			old.Set(dynamicpb.NewExtensionType(file.Extensions().Get(0)).TypeDescriptor(), protoreflect.ValueOfInt32(1))
-			old.Mutable(dynamicpb.NewExtensionType(file.Extensions().Get(1)).TypeDescriptor()).List().Append(protoreflect.ValueOfString("a"))
+			old.Set(extension(0), protoreflect.ValueOfInt32(1))
+			old.Mutable(extension(1)).List().Append(protoreflect.ValueOfString("a"))
 		}
 		for _, m := range []proto.Message{sample, old} {
 			if wantStandard(t, m) {

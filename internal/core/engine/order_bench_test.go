@@ -116,7 +116,7 @@ func TestAllocationBudget(t *testing.T) {
 		objects, bytes uint64
 	}{
 		"trade": {rpgTrades(0), 5000, 5000, 66, 5 << 10},
-		// Four objects for each seat: the key from the index, and the message with its two strings. The fifth is the payload.
+		// Each seat takes five objects: its key, the payload of its read, and the message with its two strings.
 		"seat map":  {seatMaps(), 5, 20, 5300, 600 << 10},
 		"new order": {newOrders(), 500, 500, 1200, 100 << 10},
 	} {
