@@ -163,11 +163,7 @@ func (a *audience) round(ctx context.Context) error {
 		}
 	}
 	seatMap := a.download(seatMapPath(showID(0)))
-	// The readers open their connections, and the buyers take their first seats.
-	if _, err := a.reserveBeside(ctx, seatMap, a.o.Warm); err != nil {
-		return err
-	}
-	if err := errors.Join(a.audit(ctx), a.settle(ctx)); err != nil {
+	if err := a.warmUp(ctx, seatMap); err != nil {
 		return err
 	}
 	length := a.o.readRound()
@@ -193,6 +189,23 @@ func (a *audience) round(ctx context.Context) error {
 		}
 	}
 	return errors.Join(a.checkSeatMap(ctx), a.resize(0))
+}
+
+// warmUp opens the connections of the watchers, and lets most buyers take a seat.
+func (a *audience) warmUp(ctx context.Context, seatMap operation) error {
+	err := all(ctx, watchers, watchers, func(ctx context.Context, caller int) error {
+		rnd := a.rnd(uint64(caller))
+		for i := 0; caller < activeCallers && i < 2*buyersPerCaller; i++ {
+			if err := a.reserve(ctx, caller, rnd); err != nil {
+				return err
+			}
+		}
+		return seatMap(ctx, caller, rnd)
+	})
+	if err != nil {
+		return err
+	}
+	return errors.Join(a.audit(ctx), a.settle(ctx))
 }
 
 // reserveBeside measures reservations while the watchers repeat a read as fast as they can.
