@@ -161,7 +161,6 @@ func TestOffice(t *testing.T) {
 	t.Run("headers do not reveal private fields", func(t *testing.T) { headersHideFields(t, w) })
 	t.Run("a running transaction belongs to its submitter", func(t *testing.T) { runningTransactionIsPrivate(t, w) })
 	t.Run("a handler's own transaction cannot be canceled", func(t *testing.T) { trustedTransactionCannotBeCanceled(t, w) })
-	t.Run("the status of a read does not reveal its instance", func(t *testing.T) { readHasNoStatus(t, w) })
 }
 
 func touch(id string) *officev1.UpdateNoteRequest {
@@ -444,23 +443,4 @@ func trustedTransactionCannotBeCanceled(t *testing.T, w *world) {
 		}
 	}
 	t.Error("the transaction was not found")
-}
-
-// readHasNoStatus asks for the ID of the transaction with which the edge reads an invisible instance.
-func readHasNoStatus(t *testing.T, w *world) {
-	t.Helper()
-	c := &call{
-		method:  method(edgev1.ReadService_Read_FullMethodName),
-		request: &edgev1.ReadRequest{Concern: officev1.NoteConcern, Keys: []string{"key1"}}, accepted: true,
-	}
-	st := w.send(t, protocol{name: "WebSocket", send: sendSocket}, w.other, c)
-	id := incidental.FindString(c.received.String())
-	if st.Err() != nil || id == "" {
-		t.Fatalf("%v; want a transaction ID in %q", st.Err(), &c.received)
-	}
-	as := metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer "+w.other.token)
-	got, err := adminv1.NewTransactionServiceClient(w.Conn()).WaitTransaction(as, &adminv1.WaitTransactionRequest{Id: id})
-	if want := (&adminv1.TransactionStatus{Id: id, State: adminv1.TransactionStatus_STATE_UNKNOWN}); err != nil || !proto.Equal(got, want) {
-		t.Errorf("%v, %v; want %v", got, err, want)
-	}
 }

@@ -39,8 +39,6 @@ type call struct {
 	token string
 	// headers holds further request headers. Only gRPC sends them.
 	headers []string
-	// accepted asks for the IDs of the request's transactions. Only a WebSocket sends them.
-	accepted bool
 	// enough reports whether the client stops reading a stream after a message, which it gets as JSON. If it is
 	// nil, the client reads to the end.
 	enough func(message string) bool
@@ -302,7 +300,7 @@ func sendSocket(ctx context.Context, w *world, c *call) error {
 	}
 	defer ws.CloseNow()
 	ws.SetReadLimit(-1)
-	e := &edgev1.Envelope{RequestId: "1", Method: c.path(), Accepted: c.accepted}
+	e := &edgev1.Envelope{RequestId: "1", Method: c.path()}
 	e.Body, err = proto.Marshal(c.request)
 	if err != nil {
 		return err

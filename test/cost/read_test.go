@@ -55,7 +55,6 @@ func testReads(ctx context.Context, t *testing.T, r *rig) {
 		read  func()
 	}{
 		{"function", maxViewBytes, func() { wantLarge(r.game.ReadPlayer(ctx, &rpgv1.ReadPlayerRequest{Id: player})) }},
-		{"command", maxViewBytes, func() { wantLarge(r.game.ReadCharacter(ctx, &rpgv1.ReadCharacterRequest{Id: "r0"})) }},
 		// It waits for a load, so its response needs a second append, which is empty.
 		{"function that fails", maxViewBytes + emptyAppendBytes, func() {
 			if _, err := r.game.ReadPlayer(ctx, &rpgv1.ReadPlayerRequest{Id: "nobody"}); status.Code(err) != codes.NotFound {

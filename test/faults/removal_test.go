@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
@@ -87,7 +88,7 @@ func resetTunnel(t *testing.T, order rejoinOrder, change ...func(*site)) {
 		p.await()
 	}
 	l := startLoad(t, edge, owner)
-	probe := &readProbe{load: l, writer: edge, reader: owner}
+	probe := newReadProbe(l, edge, owner)
 	l.succeed(200)
 	testkit.Until(t, "the owner serves direct reads", probe.step)
 
@@ -137,6 +138,19 @@ type readProbe struct {
 	writer, reader *process
 }
 
+// probeKey is the key of the probe's counter. An owner that is cut off refuses to read the instances that its last batch
+// has changed, so those of the other clients would rarely show a stale value.
+const probeKey = "probe"
+
+func newReadProbe(l *load, writer, reader *process) *readProbe {
+	l.t.Helper()
+	create := step{Concern: counter, Key: probeKey, Command: txn.CommandCreate, Entry: firstEntry(counter)}
+	if _, err := call(l.t.Context(), writer.connect(), []step{create}); err != nil {
+		l.t.Fatal(err)
+	}
+	return &readProbe{load: l, writer: writer, reader: reader}
+}
+
 // step writes once, and then reads. It reports whether the read was leased.
 func (p *readProbe) step() (leased bool) {
 	p.write()
@@ -144,7 +158,7 @@ func (p *readProbe) step() (leased bool) {
 }
 
 func (p *readProbe) write() {
-	_, err := p.load.do(clients, p.writer.connect(), []step{{Concern: counter, Key: key(0), Command: commandEnter, Entry: "1"}})
+	_, err := p.load.do(clients, p.writer.connect(), []step{{Concern: counter, Key: probeKey, Command: commandEnter, Entry: "1"}})
 	if err != nil {
 		p.load.t.Fatal(err)
 	}
@@ -153,7 +167,7 @@ func (p *readProbe) write() {
 func (p *readProbe) read(timeout time.Duration) (leased bool) {
 	ctx, cancel := context.WithTimeout(p.load.t.Context(), timeout)
 	defer cancel()
-	return p.load.read(ctx, p.reader.connect(), isolation.Object{Concern: counter, Key: key(0)})
+	return p.load.read(ctx, p.reader.connect(), isolation.Object{Concern: counter, Key: probeKey})
 }
 
 // expectStaleReads ends a negative control: the isolation checker must find that a read has missed an earlier write.
@@ -170,7 +184,8 @@ func (l *load) expectStaleReads() {
 }
 
 // frozenOwner is the scenario in which an owner resumes after a takeover, and finds reads that began after its successor's
-// writes. The brokers do not tell it of its removal until it has answered them.
+// writes. The brokers do not tell it of its removal until it has answered them. It can still notice by itself that its
+// session has expired, so the negative control is in tunnelReset.
 func frozenOwner(t *testing.T) {
 	a := shared(t)
 	brokers, throughProxy := a.throughKafka()
@@ -178,22 +193,20 @@ func frozenOwner(t *testing.T) {
 	edge := a.launch("edge", edger)
 	a.launch("storage", storer)
 	standby := a.launch("standby", processor).await()
-	l := startLoad(t, edge)
-	probe := &readProbe{load: l, writer: edge, reader: owner}
-	l.succeed(50)
+	l := newLoad(t, *seed, edge)
+	l.create()
+	probe := newReadProbe(l, edge, owner)
 	testkit.Until(t, "the owner serves leased reads", probe.step)
 
-	conn := owner.connect()
 	owner.signal(syscall.SIGSTOP)
 	brokers.link.cut(false, true)
+	l.start() // only now, because the timeout of a commit would make the owner close its partitions at once
 	ownsAll(standby)
 	l.succeed(50)
 	probe.write()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
-	defer cancel()
 	var reads sync.WaitGroup
-	for _, o := range l.objects() {
-		reads.Go(func() { l.read(ctx, conn, o) })
+	for range 10 {
+		reads.Go(func() { probe.read(3 * time.Second) })
 	}
 	l.succeed(10) // meanwhile the reads reach the owner's socket
 	owner.signal(syscall.SIGCONT)

@@ -33,6 +33,8 @@ type hidden struct {
 	// masking is the time that the rule takes, and masked counts its calls.
 	masking time.Duration
 	masked  atomic.Int32
+	// attributed is set once a transaction has had a caller.
+	attributed atomic.Bool
 }
 
 func newHidden(t *testing.T, size int, masking time.Duration) *hidden {
@@ -70,6 +72,9 @@ func (h *hidden) local(_ context.Context, read tunnel.Read) (answers []tunnel.An
 }
 
 func (h *hidden) Run(ctx context.Context, _ txn.Step) (*txn.Result, error) {
+	if access.CallerFrom(ctx) != (txn.Caller{}) {
+		h.attributed.Store(true)
+	}
 	if err := supervise.Sleep(ctx, 5*time.Millisecond); err != nil {
 		return nil, err
 	}
@@ -84,6 +89,15 @@ func (h *hidden) read(ctx context.Context, keys int) error {
 	ctx = txn.WithCaller(budget.With(ctx, h.account), txn.Caller{ID: "jwt:mallory", Name: "mallory", EndUser: true})
 	_, err := h.service.Read(ctx, in)
 	return err
+}
+
+// The caller of a transaction can look up its status, which would show that a hidden instance exists.
+func TestTransactionOfReadHasNoCaller(t *testing.T) {
+	h := newHidden(t, 0, 0)
+	h.service.cfg.TransactionsOnly = true
+	if err := h.read(t.Context(), 1); err != nil || h.attributed.Load() {
+		t.Errorf("error %v, has a caller: %v", err, h.attributed.Load())
+	}
 }
 
 func TestMaskingOfReadsStopsAtTheBudget(t *testing.T) {
