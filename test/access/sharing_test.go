@@ -71,6 +71,10 @@ func (w *world) joinAs(role teamv1.Role, n int) (members []caller) {
 	return members
 }
 
+func boardCall(request string) *call {
+	return &call{method: method(teamv1.Team_Board_FullMethodName), request: &teamv1.Ref{Id: request}, enough: first}
+}
+
 func summaryFor(who caller, tasks int) string {
 	summary := fmt.Sprint(tasks, " tasks ", tenantMarker)
 	if who.sees(ownerMarker) {
@@ -155,7 +159,7 @@ func TestConcurrentCallersGetOnlyTheirOwnBoards(t *testing.T) {
 				responses := map[string]string{}
 				for i, who := range callers {
 					wg.Go(func() {
-						c := &call{method: method(teamv1.Team_Board_FullMethodName), request: &teamv1.Ref{Id: request}, enough: first}
+						c := boardCall(request)
 						st := w.send(t, protocols()[i%len(protocols())], who, c)
 						switch isMember := who.sees(tenantMarker); {
 						case !isMember && st.Code() != codes.PermissionDenied, isMember && !c.has(summaryFor(who, 0)):
@@ -189,7 +193,7 @@ func TestConcurrentCallersGetOnlyTheirOwnBoards(t *testing.T) {
 				var wg sync.WaitGroup
 				for i, who := range callers {
 					wg.Go(func() {
-						c := &call{method: method(teamv1.Team_Board_FullMethodName), request: &teamv1.Ref{Id: "acme:unchecked"}, enough: first}
+						c := boardCall("acme:unchecked")
 						st := w.send(t, protocols()[i%len(protocols())], who, c)
 						if st.Err() != nil || c.has(tenantMarker) != who.sees(tenantMarker) || c.has(ownerMarker) != who.sees(ownerMarker) {
 							t.Errorf("%s got %v: %q", who.label, st, &c.received)

@@ -74,10 +74,10 @@ func (r *Recorder) Now() time.Duration { return time.Since(r.start) }
 
 // AddRead records a successful read that began at the given result of Now. A read that has failed needs no record. The read
 // does not count toward Succeeded, so it cannot hide that transactions make no progress.
-func (r *Recorder) AddRead(client int, began time.Duration, read Step) {
+func (r *Recorder) AddRead(client int, began time.Duration, reads ...Step) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.ops = append(r.ops, Operation{Client: client, Invoke: began, Return: r.Now(), Outcome: OK, Steps: []Step{read}})
+	r.ops = append(r.ops, Operation{Client: client, Invoke: began, Return: r.Now(), Outcome: OK, Steps: reads})
 	r.added++
 }
 

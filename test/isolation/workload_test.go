@@ -35,17 +35,27 @@ func TestMissingLocksAreDetected(t *testing.T) {
 	}
 	failpointtest.Disable(failpoint.Locks)
 	defer failpointtest.Reset()
-	t.Run("lists", func(t *testing.T) { findAnomaly(t, workload.Lists) })
-	t.Run("ranges", func(t *testing.T) { findAnomaly(t, workload.Ranges) })
-	t.Run("programs", func(t *testing.T) { findAnomaly(t, workload.Programs) })
+	t.Run("lists", func(t *testing.T) { findAnomaly(t, workload.Config{Mix: workload.Lists}) })
+	t.Run("ranges", func(t *testing.T) { findAnomaly(t, workload.Config{Mix: workload.Ranges}) })
+	t.Run("programs", func(t *testing.T) { findAnomaly(t, workload.Config{Mix: workload.Programs}) })
 }
 
-func findAnomaly(t *testing.T, mix workload.Mix) {
+// Negative control: a read that joins a run in flight can miss a write that was acknowledged before the read began.
+func TestJoiningRunThatHasBegunIsDetected(t *testing.T) {
+	if testing.Short() {
+		t.Skip("a negative control that runs a platform at full speed")
+	}
+	failpointtest.Disable(failpoint.SharedFirstRun)
+	defer failpointtest.Reset()
+	findAnomaly(t, workload.Config{Mix: workload.Lists, SharedReads: true})
+}
+
+func findAnomaly(t *testing.T, cfg workload.Config) {
 	t.Helper()
 	for seed := range uint64(5) {
-		h, stats, err := workload.Run(t.Context(), workload.Config{
-			Stream: kafkatest.Config(t), Prefix: kafkatest.Name(t, "without"), Seed: seed, Mix: mix, Duration: 3 * time.Second, Least: 100,
-		})
+		cfg.Stream, cfg.Prefix = kafkatest.Config(t), kafkatest.Name(t, "without")
+		cfg.Seed, cfg.Duration, cfg.Least = seed, 3*time.Second, 100
+		h, stats, err := workload.Run(t.Context(), cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -61,7 +71,7 @@ func findAnomaly(t *testing.T, mix workload.Mix) {
 			return
 		}
 	}
-	t.Error("no anomaly was found with locks disabled")
+	t.Error("no anomaly was found with the mechanism disabled")
 }
 
 // The history of a platform under load must be strictly serializable, even while partitions move
@@ -97,7 +107,7 @@ func checkWorkload(t *testing.T, logRouting bool) {
 	t.Logf("-seed=%d", *seed)
 	h, stats, err := workload.Run(t.Context(), workload.Config{
 		Stream: kafkatest.Config(t), Prefix: kafkatest.Name(t, "isolation"), Seed: *seed, Duration: *duration,
-		Least: least(), LogRouting: logRouting, LeasedReads: true,
+		Least: least(), LogRouting: logRouting, LeasedReads: true, SharedReads: true,
 		Child: self, Disturb: *disturb, Slots: []int{4, 2}[*seed%2], // with two slots, one processor is a standby
 	})
 	if *keep != "" {
@@ -122,7 +132,7 @@ func checkWorkload(t *testing.T, logRouting bool) {
 	if len(linear.Undecided) > linear.Objects/4 {
 		t.Errorf("%d of %d instances were not decided", len(linear.Undecided), linear.Objects)
 	}
-	if report.OK-stats.Leased < least() || report.Edges < least() {
+	if report.OK-stats.Leased-stats.SharedReads < least() || report.Edges < least() {
 		t.Errorf("too little activity: %d operations and %d dependencies in %v", report.OK, report.Edges, *duration)
 	}
 	if stats.Kills == 0 || stats.Moves == 0 || stats.Engine.LockWaits == 0 || stats.Engine.Markers == 0 || stats.Engine.Replays == 0 {
@@ -130,6 +140,9 @@ func checkWorkload(t *testing.T, logRouting bool) {
 	}
 	if stats.Leased == 0 {
 		t.Errorf("no read was served under a lease: %+v", stats)
+	}
+	if stats.SharedRuns == 0 {
+		t.Errorf("no run was shared: %+v", stats)
 	}
 	if stats.Engine.Hops == 0 {
 		t.Errorf("no transaction has crossed workers: %+v", stats)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -51,6 +52,8 @@ type Config struct {
 	LogRouting bool
 	// LeasedReads adds a client that reads from the caches of the processors in this process.
 	LeasedReads bool
+	// SharedReads adds clients that all make the same read, and so share runs.
+	SharedReads bool
 	// Now is the clock of the processors in this process. The default is time.Now.
 	Now func() time.Time
 }
@@ -76,6 +79,8 @@ type Stats struct {
 	Kills, Moves int
 	// Leased counts the leased reads in the history.
 	Leased int
+	// SharedReads counts the reads of Config.SharedReads in the history, and SharedRuns the runs that have served several.
+	SharedReads, SharedRuns int
 	// Engine sums the counters of the processors in this process.
 	Engine engine.Stats
 }
@@ -119,7 +124,8 @@ func Run(ctx context.Context, cfg Config) (h isolation.History, stats Stats, err
 	if err := s.topics(ctx, cfg.Stream); err != nil {
 		return nil, stats, fmt.Errorf("workload: %w", err)
 	}
-	txns, stop, err := connect(ctx, cfg, s)
+	late := &lateResponses{}
+	txns, stop, err := connect(ctx, cfg, s, late)
 	if err != nil {
 		return nil, stats, fmt.Errorf("workload: %w", err)
 	}
@@ -159,11 +165,18 @@ func Run(ctx context.Context, cfg Config) (h isolation.History, stats Stats, err
 			return err
 		})
 	}
+	var sharedReads atomic.Int64
+	for i := 0; cfg.SharedReads && i < sharedReaders; i++ {
+		//nolint:gosec // a fixed seed makes the run reproducible
+		c := &client{id: -2 - i, rng: rand.New(rand.NewPCG(cfg.Seed, 1<<34+uint64(i))), keys: keys, txns: txns, recorder: recorder}
+		g.Go(func() error { return c.readShared(load, &sharedReads) })
+	}
 	//nolint:gosec // a fixed seed makes the run reproducible
 	g.Go(func() error { return cl.disturb(load, rand.New(rand.NewPCG(cfg.Seed, 1<<32)), recorder) })
 	if err = g.Wait(); err == nil {
 		err = readAll(ctx, cfg, keys, txns, recorder)
 	}
+	stats.SharedReads, stats.SharedRuns = int(sharedReads.Load()), int(late.count.Load())
 	for _, c := range concerns {
 		if err == nil && cfg.LogRouting {
 			err = audit.CheckVisited(ctx, cfg.Stream, s.topic(c, "process"), s.topic(c, "storage"), s.Partitions)
@@ -197,13 +210,15 @@ func readAll(ctx context.Context, cfg Config, keys *keys, txns *txnsubmit.Client
 }
 
 // connect returns a transaction client and a function that closes it.
-func connect(ctx context.Context, cfg Config, s site) (*txnsubmit.Client, func(), error) {
+func connect(ctx context.Context, cfg Config, s site, late *lateResponses) (*txnsubmit.Client, func(), error) {
 	log, err := kafka.NewProducer(cfg.Stream)
 	if err != nil {
 		return nil, nil, err
 	}
 	producer := txnsubmit.NewAggregator(log, nil)
-	client, err := txnsubmit.New(txnsubmit.Config{Router: s, Queue: producer, EdgeID: cfg.Seed + 1, DefaultTimeout: txnTimeout})
+	client, err := txnsubmit.New(txnsubmit.Config{
+		Router: s, Queue: producer, EdgeID: cfg.Seed + 1, DefaultTimeout: txnTimeout, ShareReads: cfg.SharedReads,
+	})
 	if err != nil {
 		producer.Close()
 		return nil, nil, err
@@ -222,9 +237,11 @@ func connect(ctx context.Context, cfg Config, s site) (*txnsubmit.Client, func()
 		for follow.Err() == nil {
 			err := reader.Follow(follow, logrecord.TopicPartition{Topic: s.responses()}, next, once, func(r logrecord.Record) {
 				next = r.Next()
-				if err := client.Deliver(r.Value); err != nil {
-					cfg.Stream.Logger.Error("workload", "error", err)
-				}
+				late.pass(r.Value, func() {
+					if err := client.Deliver(r.Value); err != nil {
+						cfg.Stream.Logger.Error("workload", "error", err)
+					}
+				})
 			})
 			if err != nil {
 				cfg.Stream.Logger.Info("workload: reading responses failed; retrying", "error", err)
@@ -238,6 +255,7 @@ func connect(ctx context.Context, cfg Config, s site) (*txnsubmit.Client, func()
 		client.Close()
 		cancel()
 		<-ended
+		late.pending.Wait()
 		reader.Close()
 		producer.Close()
 	}
