@@ -2,9 +2,14 @@ package scaffold
 
 import (
 	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/spf13/cobra"
+
+	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 )
 
@@ -103,4 +108,44 @@ func TestRepositoriesAreCheckedOutWithLF(t *testing.T) {
 			t.Errorf("%s does not set the line endings: %v", name, err)
 		}
 	}
+}
+
+// A front end that "rkcy gen --typescript" has written to follows the .proto files from then on, wherever it is.
+func TestGenRemembersTypeScriptClients(t *testing.T) {
+	childproc.Need(t, "node")
+	packages := filepath.Join(root(t), "node_modules")
+	if _, err := os.Stat(packages); err != nil {
+		t.Skipf("needs npm ci in the repository's root: %v", err)
+	}
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	dir := t.TempDir()
+	const start = `syntax = "proto3"; package a; option go_package = "example.com/a/proto"; `
+	must(compile.Write(dir, []compile.File{
+		{Name: "server/go.mod", Content: "module example.com/a\n"},
+		{Name: "server/proto/a.proto", Content: start + "message A {}"},
+	}))
+	must(os.Symlink(packages, filepath.Join(dir, "node_modules")))
+	t.Chdir(filepath.Join(dir, "server"))
+	must(execute(t, []string{"gen"}, []string{"--typescript", filepath.Join(dir, "site/gen")}))
+	if dirs, err := listedClients(); err != nil || !slices.Equal(dirs, []string{"../site/gen"}) {
+		t.Fatalf("the list has %q, %v", dirs, err)
+	}
+
+	// This is the step of "rkcy dev".
+	step := &cobra.Command{}
+	step.SetContext(t.Context())
+	must(os.WriteFile("proto/a.proto", []byte(start+"message A {} message Added {}"), 0o600))
+	must(regenerate(step))
+	if types, err := os.ReadFile("../site/gen/a_pb.ts"); err != nil || !strings.Contains(string(types), "AddedSchema") {
+		t.Errorf("the types lack the new message: %v", err)
+	}
+
+	// Someone who works only on the server has not installed the front end's packages.
+	must(os.Remove(filepath.Join(dir, "node_modules")))
+	must(execute(t, []string{"gen"}, []string{"--verify"}))
 }

@@ -74,6 +74,7 @@ var remainder = slice{"remainder", "the quick tests of the other packages", slic
 		short("internal/kafka/...", "internal/ops/admin"),
 		short("test/guide").skip(consoleTests),
 		short("internal/tool/scaffold").skip(projectTests),
+		short("internal/tool/codegen").skip(frontEndTests),
 		short("internal/tool/...").without(testTools...),
 		short("test/...").without(checkedSuites...).without(testTools...),
 		short("internal/...").without(testTools...),
@@ -100,6 +101,7 @@ var check = slice{"check", "programs, browsers, long procedures, random workload
 	short("test/inprocess").only(browserTests),
 	short("test/guide").only(consoleTests),
 	short("internal/tool/scaffold").only(projectTests),
+	short("internal/tool/codegen").only(frontEndTests),
 	short("test/cmd/...", "test/internal/..."),
 	short("internal/testkit/...", "internal/tool/protogen"),
 	short("internal/kafka").onKafka(),
@@ -125,6 +127,8 @@ const (
 	consoleTests = "^Test(Console|ConsoleWithLogRouting|Shop|Exchange|ReadmeCommands)$" // they build and run the examples
 	projectTests = "^TestNew$"                                                          // it builds a new project
 
+	// frontEndTests install Vite, and build a project with it.
+	frontEndTests = "^TestFrontEndBuilds$"
 	// variantTests are the simulations with other workloads and faults than those of TestSimulation.
 	variantTests = "^TestSimulation."
 	// procedureTests, in test/inprocess, take a platform through a long procedure, or run a random workload on it.
