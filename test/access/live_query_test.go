@@ -31,6 +31,9 @@ func queryOf(path, id string) *edgev1.SubscribeQueryRequest {
 	return &edgev1.SubscribeQueryRequest{Service: service, Method: name, Json: fmt.Sprintf(`{"id": %q}`, id)}
 }
 
+// release stands for the version of the program, which no feed shows.
+var release atomic.Int32
+
 func (office) Ask(tx txn.Tx, in *officev1.Ref) (*officev1.Text, error) {
 	switch question, about, _ := strings.Cut(in.GetId(), ":"); question {
 	case "count":
@@ -45,6 +48,14 @@ func (office) Ask(tx txn.Tx, in *officev1.Ref) (*officev1.Text, error) {
 			return nil, txn.Errorf(errcode.Unavailable, "closed")
 		}
 		return &officev1.Text{Value: "open"}, nil
+	case "fragile":
+		note, err := officev1.Notes(tx).Read(about).Get()
+		if note.GetText() == "panic" {
+			panic("the note says so")
+		}
+		return &officev1.Text{Value: note.GetText()}, err
+	case "release":
+		return &officev1.Text{Value: fmt.Sprint(release.Load())}, nil
 	case "random":
 		return &officev1.Text{Value: fmt.Sprint(tx.Rand().Int())}, nil
 	case "key":

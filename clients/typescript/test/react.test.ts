@@ -3,7 +3,7 @@ import { once } from "node:events";
 import { type TestContext, test } from "node:test";
 import { fromBinary } from "@bufbuild/protobuf";
 import { Window } from "happy-dom";
-import { createElement, StrictMode, useEffect, useState } from "react";
+import { createElement, startTransition, StrictMode, useEffect, useOptimistic, useState } from "react";
 import { createRoot } from "react-dom/client";
 import { renderToString } from "react-dom/server";
 import {
@@ -282,4 +282,46 @@ test("the hooks render on a server", async (t) => {
   const { client } = await setup(t);
   const View = () => `${useListText(client, "alice")}, ${useInstanceText(client, "a")}, ${useQueryText(client, "a")}`;
   assert.equal(renderToString(createElement(View)), "alice loading, loading absent, a loading none");
+});
+
+test("an optimistic row neither vanishes nor appears twice while sync waits for it", async (t) => {
+  for (const arrivesFirst of [false, true]) {
+    const { client, calls } = await setup(t);
+    const written = new Queue<void>();
+    let add = (_: string) => {};
+    const { shown, render } = mount(t, () => {
+      const { state, rows } = useLiveList(client, AccountSchema, {});
+      const saved = rows.map(({ key }) => key);
+      const [keys, addKey] = useOptimistic(saved, (all, key: string) => (all.includes(key) ? all : [...all, `${key}?`]));
+      add = (key) =>
+        startTransition(async () => {
+          addKey(key);
+          await written.next();
+          await client.sync();
+        });
+      return [state, ...keys].join(" ");
+    });
+    render(undefined);
+    const first = await calls.next();
+    const closed = once(first.response, "close");
+    first.send(ListEventSchema, {});
+    assert.deepEqual([await shown.next(), await shown.next()], ["loading", "live"]);
+    add("a");
+    assert.equal(await shown.next(), "live a?");
+    if (arrivesFirst) {
+      sendList(first, "a");
+      assert.equal(await shown.next(), "live a");
+    }
+    written.push();
+    const second = await calls.next();
+    if (arrivesFirst) {
+      second.send(ListEventSchema, {});
+    } else {
+      sendList(second, "a");
+      assert.equal(await shown.next(), "live a");
+    }
+    await closed;
+    second.send(ListEventSchema, { rows: [{ key: "b", index: 1, instance: account(1) }] });
+    assert.equal(await shown.next(), "live a b");
+  }
 });

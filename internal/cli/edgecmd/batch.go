@@ -220,7 +220,7 @@ func (b *batch) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	conn, err := newClient(addr, b.cfg, nil)
+	conn, err := newClient(addr, b.cfg)
 	if err != nil {
 		return err
 	}

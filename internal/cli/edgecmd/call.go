@@ -58,7 +58,7 @@ func call(ctx context.Context, addr, method string, in, out proto.Message, opts 
 	if opts.timeout <= 0 {
 		return usagef("--timeout: %v is not allowed; it must be more than 0", opts.timeout)
 	}
-	conn, err := newClient(addr, cfg, nil)
+	conn, err := newClient(addr, cfg)
 	if err != nil {
 		return err
 	}
@@ -134,7 +134,7 @@ func Ask(cmd *cobra.Command, cfg Config, f func(ctx context.Context, conn grpc.C
 	if err != nil {
 		return err
 	}
-	conn, err := newClient(addr, cfg, nil)
+	conn, err := newClient(addr, cfg)
 	if err != nil {
 		return err
 	}

@@ -58,8 +58,8 @@ func (c Config) variable(name string) string {
 }
 
 // newClient returns a client for a comma-separated list of edges. A request makes one attempt per edge, so that a
-// command reports a wrong address at once. onResume may be nil; see client.Config.
-func newClient(addr string, cfg Config, onResume func(error)) (*client.Client, error) {
+// command reports a wrong address at once.
+func newClient(addr string, cfg Config) (*client.Client, error) {
 	s := secure{}
 	if cfg.secure != nil {
 		s = *cfg.secure
@@ -75,7 +75,7 @@ func newClient(addr string, cfg Config, onResume func(error)) (*client.Client, e
 		}
 	}
 	// A command ends too soon to gain from a shared stream.
-	c := client.Config{Addrs: strings.Split(addr, ","), DisableStream: true, OnResume: onResume}
+	c := client.Config{Addrs: strings.Split(addr, ","), DisableStream: true}
 	c.Attempts = len(c.Addrs)
 	token, key, err := s.credentials(cfg)
 	if err != nil {

@@ -81,18 +81,16 @@ func watch(
 	cmd *cobra.Command, addr string, opts *options, cfg Config,
 	subscribe func(ctx context.Context, conn *client.Client, updated func(error) error) error,
 ) error {
-	warned := false // of the current outage
-	conn, err := newClient(addr, cfg, func(cause error) {
-		if !warned {
-			WarnOfRetry(cmd, callError(cause, addr, opts, cfg))
-		}
-		warned = true
-	})
+	conn, err := newClient(addr, cfg)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	ctx := cmd.Context()
+	ctx := client.WithStaleHandler(cmd.Context(), func(cause error) {
+		if cause != nil {
+			WarnOfRetry(cmd, callError(cause, addr, opts, cfg))
+		}
+	})
 	if cmd.Flags().Changed("timeout") {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, opts.timeout)
@@ -101,7 +99,6 @@ func watch(
 	var showErr error
 	err = subscribe(ctx, conn, func(err error) error {
 		showErr = err
-		warned = false
 		return err
 	})
 	interrupted := cmd.Context().Err() != nil // the normal way to end the command

@@ -68,6 +68,9 @@ func (f *Feed) Err() error { return context.Cause(f.ctx) }
 // AfterEnd calls fn on a goroutine of its own when the feed ends, like context.AfterFunc.
 func (f *Feed) AfterEnd(fn func()) (stop func() bool) { return context.AfterFunc(f.ctx, fn) }
 
+// Topic returns the name of the feed's topic.
+func (f *Feed) Topic() string { return f.topic }
+
 // Concern returns the Concern whose changes the feed reads, or "" if its topic is not a storage topic.
 func (f *Feed) Concern() string { return f.concern }
 

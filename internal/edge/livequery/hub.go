@@ -55,7 +55,9 @@ type Hub struct {
 	queries map[queryKey]*query
 	watches watches
 	configs *configs // nil until a run has read a config Concern
-	stats   Stats
+	// takeover is closed and replaced when a partition gets a new owner.
+	takeover chan struct{}
+	stats    Stats
 	// kept has the queries with a large result, from the oldest result to the latest.
 	kept list.List
 }
@@ -63,7 +65,7 @@ type Hub struct {
 // New returns a Hub, which uses the feeds only on demand. The caller must call Close.
 func New(cfg Config) *Hub {
 	h := &Hub{
-		cfg: cfg, queries: map[queryKey]*query{},
+		cfg: cfg, queries: map[queryKey]*query{}, takeover: make(chan struct{}),
 		small: newLane(rkcyv1.LiveRun_LIVE_RUN_SMALL), large: newLane(rkcyv1.LiveRun_LIVE_RUN_AGAIN),
 	}
 	h.ctx, h.stop = context.WithCancel(context.Background())
@@ -102,6 +104,10 @@ func (h *Hub) Delay() (longest time.Duration) {
 
 // Take notes the changes that a feed has read. It does not block.
 func (h *Hub) Take(feed *changefeed.Feed, batch []logrecord.Record) {
+	if feed.Topic() == h.cfg.Feeds.CutTopic() {
+		h.takeReports(batch)
+		return
+	}
 	// Without a query, no run is in flight, and any later one sees these changes.
 	if feed.Concern() == "" || h.active.Load() == 0 {
 		return

@@ -36,6 +36,8 @@ type lane struct {
 	places chan struct{}
 	// lines has those that are not empty. Hub.mu guards it.
 	lines map[budget.Account]*line
+	// overdue has the waits of the queries that are first in their lines.
+	overdue overdueWaits
 }
 
 // line is the reruns in a lane for which one caller pays.
@@ -43,7 +45,8 @@ type line struct {
 	// first is a semaphore with one permit.
 	first chan struct{}
 	// length includes the first. Hub.mu guards it.
-	length int
+	length  int
+	overdue overdueWaits
 }
 
 func newLane(why rkcyv1.LiveRun) *lane {
@@ -57,6 +60,8 @@ type ticket struct {
 	// line is nil if the payer has no budget. Staff need many runs at once, because one backend may act for all users.
 	line    *line
 	isFirst bool
+	// waits has the functions that end its waits in the line and in the lane.
+	waits []func()
 }
 
 // rerun waits for the query's turn, and runs it. It may also return without having run, for example for a newcomer.
@@ -68,10 +73,17 @@ func (q *query) rerun(ctx context.Context) error {
 	}
 	leave := sync.OnceFunc(func() { q.hub.leaveLine(t) })
 	defer leave()
+	if t.line != nil {
+		t.waits = append(t.waits, t.line.overdue.begin())
+	}
 	if !t.isFirst {
 		t.isFirst = q.acquire(ctx, t.line.first)
 	}
-	if !t.isFirst || !q.acquire(ctx, t.lane.places) {
+	if !t.isFirst {
+		return nil
+	}
+	t.waits = append(t.waits, t.lane.overdue.begin())
+	if !q.acquire(ctx, t.lane.places) {
 		return nil
 	}
 	release := sync.OnceFunc(func() { <-t.lane.places })
@@ -101,10 +113,7 @@ func (q *query) lineUp() (_ *ticket, pause time.Duration) {
 	h := q.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	t := &ticket{lane: h.large}
-	if q.cost <= budget.SmallRun {
-		t.lane = h.small
-	}
+	t := &ticket{lane: q.lane}
 	pause = math.MaxInt64
 	for w := range q.watchers { // the order of the map spreads the cost among them
 		if wait := w.account.PauseTime(); wait > 0 {
@@ -137,6 +146,9 @@ func (q *query) lineUp() (_ *ticket, pause time.Duration) {
 }
 
 func (h *Hub) leaveLine(t *ticket) {
+	for _, end := range t.waits {
+		end()
+	}
 	if t.line == nil {
 		return
 	}

@@ -3,7 +3,7 @@ package livequery
 import (
 	"container/list"
 	"context"
-	"math"
+	"errors"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -18,7 +18,7 @@ import (
 
 // query runs one step for its watchers, one run at a time. It is in one of three states:
 //
-//	current ── a change, or a feed ends ──► stale ── its turn ──► running ──► current or stale
+//	current ── a change, a feed ends, or it expires ──► stale ── its turn ──► running ──► current or stale
 //
 // A watcher that waits for a result, a newcomer, makes it run at once.
 type query struct {
@@ -31,7 +31,11 @@ type query struct {
 	pace *rate.Limiter
 
 	// These belong to the query's goroutine.
-	feeds map[string]heldFeed // by Concern
+	feeds map[string]heldFeed // by Concern, or cutFeed
+	// expires is when the query runs again even without a change.
+	expires time.Time
+	// takeover is that of the hub when the last run began, or nil once it has shortened expires.
+	takeover <-chan struct{}
 	// timeout limits a run.
 	timeout supervise.Backoff
 	// cost is the price of the last run that a worker has admitted.
@@ -53,6 +57,10 @@ type query struct {
 	stale     bool
 	// outdated is the time since which the watchers may lack a change, or zero. Unlike stale, it lasts during a run.
 	outdated time.Time
+	// trying is the start of the first run that has failed, or is still running, since the last result. Otherwise it is zero.
+	trying time.Time
+	// lane is for the next rerun, according to cost.
+	lane *lane
 	// instances is the size of the last read set.
 	instances int
 	// memory counts toward the share of owner, which is one of the watchers once there is a result.
@@ -65,7 +73,7 @@ type query struct {
 func newQuery(h *Hub, key queryKey, step txn.Step, cancel context.CancelFunc) *query {
 	return &query{
 		hub: h, key: key, step: step, cancel: cancel, wake: make(chan struct{}, 1), pace: livelist.NewPace(),
-		feeds: map[string]heldFeed{}, timeout: supervise.Backoff{Min: minTimeout, Max: maxTimeout, Last: minTimeout},
+		lane: h.small, feeds: map[string]heldFeed{}, timeout: supervise.Backoff{Min: minTimeout, Max: maxTimeout, Last: minTimeout},
 		watchers: map[*Watcher]struct{}{}, newcomers: map[*Watcher]struct{}{},
 	}
 }
@@ -155,6 +163,7 @@ func (q *query) unwatch() {
 func (q *query) serve(ctx context.Context) {
 	defer q.close()
 	retry := supervise.Backoff{Min: 20 * time.Millisecond, Max: time.Second}
+	faults := supervise.Backoff{Min: 250 * time.Millisecond, Max: 30 * time.Second} // each panic writes a dead letter
 	for ctx.Err() == nil {
 		var err error
 		switch newcomer, stale := q.due(); {
@@ -163,11 +172,15 @@ func (q *query) serve(ctx context.Context) {
 		case stale:
 			err = q.rerun(ctx)
 		default:
-			q.sleep(ctx, math.MaxInt64)
+			faults.Reset()
+			q.idle(ctx)
 		}
-		if err == nil {
+		switch {
+		case err == nil:
 			retry.Reset()
-		} else {
+		case errors.Is(err, errFault):
+			q.sleep(ctx, faults.Next())
+		default:
 			q.sleep(ctx, retry.Next())
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
+	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -38,6 +39,9 @@ type start struct {
 	position, feeds uint64
 }
 
+// cutFeed stands for the cut topic among the Concerns whose feeds a query holds.
+const cutFeed = ""
+
 // heldFeed is a feed that a query has acquired.
 type heldFeed struct {
 	*changefeed.Feed
@@ -53,10 +57,20 @@ func (q *query) run(ctx context.Context, payer *Watcher, why rkcyv1.LiveRun) (er
 		return nil
 	}
 	defer func() {
-		if err != nil {
-			h.mu.Lock()
-			defer h.mu.Unlock()
-			q.markStale()
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		q.lane = h.large
+		if q.cost <= budget.SmallRun {
+			q.lane = h.small
+		}
+		if err == nil {
+			return
+		}
+		q.markStale()
+		// A run that has to wait has not failed. The caller can bring that about, and so must not learn that it was needed.
+		refusal := txn.AsError(err)
+		if waits := budget.WaitOf(refusal) > 0 || budget.RerunWaitOf(refusal) > 0; waits && q.trying.Equal(at.time) {
+			q.trying = time.Time{}
 		}
 	}()
 	result, reads, err := q.execute(txnctx.WithSharers(ctx, at.audience.Sharers), payer.account, at.origin, why)
@@ -70,6 +84,9 @@ func (q *query) run(ctx context.Context, payer *Watcher, why rkcyv1.LiveRun) (er
 		return errAgain
 	}
 	q.publish(at, result, reads)
+	if isFault(result.Failure) {
+		return errFault
+	}
 	return q.watch(ctx, at, reads)
 }
 
@@ -84,8 +101,14 @@ func (q *query) begin(payer *Watcher) (_ start, ok bool) {
 	q.unwatch()
 	q.stale, q.successor = false, nil
 	q.begun++
+	now := time.Now()
+	q.expires = now.Add(livelist.MaxAge())
+	q.takeover = h.takeover
+	if q.trying.IsZero() {
+		q.trying = now
+	}
 	return start{
-		origin: payer.origin, audience: q.audience(payer), time: time.Now(), number: q.begun,
+		origin: payer.origin, audience: q.audience(payer), time: now, number: q.begun,
 		position: h.watches.position, feeds: h.cfg.Feeds.Started(),
 	}, true
 }
@@ -178,6 +201,10 @@ func (q *query) publish(at start, result *Result, reads *rkcyv1.ReadSet) {
 	defer h.mu.Unlock()
 	q.regroup(at, reads)
 	h.stats.Runs++
+	if isFault(result.Failure) {
+		q.failNewcomers(result.Failure, at.number)
+		return
+	}
 	if q.result != nil && sameOutcome(q.result, result) {
 		h.stats.Unchanged++
 		if q.result.Version == result.Version && slices.EqualFunc(q.result.Roles, result.Roles, sameRole) {
@@ -200,6 +227,7 @@ func (q *query) publish(at start, result *Result, reads *rkcyv1.ReadSet) {
 // later state, at another edge or in a response. hub.mu must be held.
 func (q *query) deliver(result *Result, run uint64) {
 	q.result, q.successor = result, nil
+	q.trying = time.Time{}
 	q.keep()
 	q.reserve()
 	for w := range q.watchers {
@@ -230,7 +258,7 @@ func sameRole(a, b *rkcyv1.RoleCheck) bool { return proto.Equal(a, b) }
 func (q *query) watch(ctx context.Context, at start, reads *rkcyv1.ReadSet) error {
 	h := q.hub
 	covered := true
-	for _, concern := range reads.GetConcerns() {
+	for _, concern := range append([]string{cutFeed}, reads.GetConcerns()...) {
 		feed, err := q.feedOf(ctx, concern)
 		switch {
 		// The processor can know of new topics or a new Concern before the edge does.
@@ -264,9 +292,13 @@ func (q *query) feedOf(ctx context.Context, concern string) (*changefeed.Feed, e
 		}
 		q.releaseFeed(concern)
 	}
-	topic, err := h.cfg.Topic(concern)
-	if err != nil {
-		return nil, err
+	topic := h.cfg.Feeds.CutTopic()
+	if concern != cutFeed {
+		var err error
+		topic, err = h.cfg.Topic(concern)
+		if err != nil {
+			return nil, err
+		}
 	}
 	feed, err := h.cfg.Feeds.Acquire(ctx, topic)
 	if err != nil {

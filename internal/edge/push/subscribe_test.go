@@ -198,8 +198,8 @@ func TestShortSubscriptionsShareOneReader(t *testing.T) {
 			s.want("CURRENT 1")
 			synctest.Wait()
 		}
-		if n := f.log.count(&f.log.follows); n != 1 {
-			t.Errorf("the edge has started %d readers", n)
+		if n := f.log.count(&f.log.follows); n != 2 {
+			t.Errorf("the edge has started %d readers, want one for the Concern and one for the cut topic", n)
 		}
 	})
 }

@@ -51,6 +51,7 @@ func (s *Service) follow(out grpc.ServerStream, h *hubs, beat livelist.Heartbeat
 		}
 		defer sub.watcher.Close()
 		defer sub.turn.Close()
+		beat.Stale = sub.watcher.Stale
 		for {
 			if err := sub.update(ctx); err != nil {
 				return err

@@ -325,9 +325,9 @@ func TestForgottenResultsCauseNoRunsWithoutChange(t *testing.T) {
 			t.Errorf("%d of %d subscribers have got their update", n, 2*instances)
 		}
 		l.log.processor.takeRuns()
-		time.Sleep(time.Minute)
-		if n := l.log.processor.takeRuns(); n != 0 {
-			t.Errorf("there are %d runs a minute, five minutes after the last change", n)
+		time.Sleep(170 * time.Second) // so that no query reaches its maximum age twice
+		if n := l.log.processor.takeRuns(); n > instances {
+			t.Errorf("%d queries have had %d runs, long after the last change", instances, n)
 		}
 	})
 }

@@ -38,11 +38,12 @@ type Client struct {
 	// partitionKeyFields caches the results of partitionKeyField.
 	partitionKeyFields sync.Map
 
-	mu      sync.Mutex
-	at      int // index in cfg.Addrs of the current edge
-	conns   map[string]*grpc.ClientConn
-	streams map[*grpc.ClientConn]*shared
-	closed  bool
+	mu            sync.Mutex
+	at            int // index in cfg.Addrs of the current edge
+	conns         map[string]*grpc.ClientConn
+	streams       map[*grpc.ClientConn]*shared
+	subscriptions map[*refresher]struct{}
+	closed        bool
 }
 
 var _ grpc.ClientConnInterface = (*Client)(nil)
@@ -54,6 +55,7 @@ func New(cfg Config) (*Client, error) {
 		return nil, fmt.Errorf("edge client: %w", err)
 	}
 	c := &Client{cfg: cfg, conns: map[string]*grpc.ClientConn{}, streams: map[*grpc.ClientConn]*shared{}}
+	c.subscriptions = map[*refresher]struct{}{}
 	c.home = rand.IntN(len(cfg.Addrs)) //nolint:gosec // load balancing needs no secure randomness
 	c.at = c.home
 	c.waiters.New = func() any { return newWaiter() }

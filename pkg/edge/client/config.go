@@ -29,9 +29,6 @@ type Config struct {
 	// Attempts limits how many times a request is sent. Default 8. Subscribe, SubscribeList and Outcome have
 	// no limit: they resume until their context ends.
 	Attempts int
-	// OnResume, if set, is called with the cause each time that Subscribe, SubscribeList or Outcome has failed and is
-	// about to try again. It runs on the goroutine of that call.
-	OnResume func(cause error)
 	// Backoff is the delay before the first retry. It doubles with each attempt, has random jitter,
 	// and is never shorter than the delay that the edge requests. Default 100 ms.
 	Backoff time.Duration
