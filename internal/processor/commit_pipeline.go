@@ -46,7 +46,7 @@ import (
 //     engine, and takes its partitions over from the log, as it would after another worker's crash.
 //   - The worker starts a periodic checkpoint batch only after the previous one is delivered. Flushes
 //     therefore grow when the brokers are slow, up to the size that flushLimit allows.
-//   - Undelivered batches are bounded by maxUndeliveredBatches and maxUndeliveredBytes. At either
+//   - Undelivered batches are bounded by the capacities of the queues and by maxUndeliveredBytes. At any
 //     limit stage 2 blocks, the open batch fills up, and the worker stops taking input.
 //
 // The pipeline lasts as long as its worker. Stages 2 to 4 are implemented by a committer, which lasts

@@ -22,11 +22,16 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Limits on committed batches whose effects are not delivered yet: the capacity of each queue of a
-// committer, and the total size of their journal records.
+// Limits on committed batches whose effects are not delivered yet.
 const (
-	maxUndeliveredBatches = 1024
-	maxUndeliveredBytes   = 2 * engine.MaxBatchBytes
+	// maxUnansweredBatches is the capacity of each queue in which batches wait for their messages. Their callers wait
+	// too, so more commits would help nobody.
+	maxUnansweredBatches = 1024
+	// maxUnflushedBatches is the capacity of the queue for the flush, for which no caller waits. It lets a worker
+	// keep committing 3,000 times per second while Kafka replaces a broker that has only a storage or state partition.
+	maxUnflushedBatches = 32 << 10
+	// maxUndeliveredBytes limits the total size of the journal records.
+	maxUndeliveredBytes = 2 * engine.MaxBatchBytes
 )
 
 // These constants control how often effects are flushed. A produce request covers one partition and
@@ -149,8 +154,9 @@ func newCommitter(
 		capacity:     semaphore.NewWeighted(maxUndeliveredBytes),
 		queued:       make(chan struct{}, 1),
 		released:     make(chan *engine.Effects, 8),
-		sendQueue:    make(chan *committedBatch, maxUndeliveredBatches),
-		respondQueue: make(chan *committedBatch, maxUndeliveredBatches), flushQueue: make(chan *committedBatch, maxUndeliveredBatches),
+		sendQueue:    make(chan *committedBatch, maxUnansweredBatches),
+		respondQueue: make(chan *committedBatch, maxUnansweredBatches),
+		flushQueue:   make(chan *committedBatch, maxUnflushedBatches),
 	}
 	c.deliveredTo = journal.Next()
 	c.ctx, c.stop = context.WithCancelCause(ctx)

@@ -293,6 +293,26 @@ func TestEpochClaimPrecedesUndeliveredBatches(t *testing.T) {
 	testkit.Until(t, "a claim starts after the delivered batch", func() bool { return c.position().From == c.journal.Next() })
 }
 
+// A flush waits for seconds if a broker with a storage partition is lost. No caller needs it, so commits must continue.
+func TestCommitsContinueWhileFlushIsBlocked(t *testing.T) {
+	_, c := newCommittingWorker(t)
+	defer c.close()
+	blocked, released := make(chan struct{}), make(chan struct{})
+	defer close(released)
+	failpointtest.Set(failpoint.CommitSent, 1, func() { close(blocked); <-released })
+	defer failpointtest.Reset()
+	if err := c.commit(&engine.Batch{}); err != nil {
+		t.Fatal(err)
+	}
+	<-blocked
+	defer time.AfterFunc(testkit.Timeout, func() { c.fail(errors.New("a commit has waited for the flush")) }).Stop()
+	for i := range 10 * 2000 { // ten seconds at the highest rate that one broker allows
+		if err := c.commit(&engine.Batch{}); err != nil {
+			t.Fatalf("commit %d: %v", i, err)
+		}
+	}
+}
+
 // Although batches share flushes, each storage partition receives its records in order, and so do the immediate and
 // the deferred responses. Each checkpoint gets the offset of its own state records.
 func TestFlushesPreserveOrder(t *testing.T) {
