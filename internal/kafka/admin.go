@@ -27,8 +27,8 @@ type Admin struct {
 	done chan struct{}
 	wg   sync.WaitGroup
 
-	stopRenewing func()
-	authErr      atomic.Pointer[kafka.Error] // the last authentication or TLS error, if any
+	stopTending func()
+	authErr     atomic.Pointer[kafka.Error] // the last authentication or TLS error, if any
 
 	mu           sync.Mutex
 	coordinators *coordinatorClient    // nil until a request needs it
@@ -57,7 +57,7 @@ func NewAdmin(cfg Config) (*Admin, error) {
 		cfg.closeProducer(p)
 		return nil, fmt.Errorf("kafka: admin: %w", err)
 	}
-	admin := &Admin{cfg: cfg, p: p, a: a, done: make(chan struct{}), stopRenewing: cfg.renewCredentials(p)}
+	admin := &Admin{cfg: cfg, p: p, a: a, done: make(chan struct{}), stopTending: cfg.tend(p)}
 	admin.wg.Go(func() {
 		for {
 			select {
@@ -84,7 +84,7 @@ func newQuietAdmin(cfg Config) (*Admin, error) {
 	if err != nil {
 		return nil, fmt.Errorf("kafka: admin: %w", err)
 	}
-	return &Admin{cfg: cfg, a: a, done: make(chan struct{}), stopRenewing: cfg.renewCredentials(a)}, nil
+	return &Admin{cfg: cfg, a: a, done: make(chan struct{}), stopTending: cfg.tend(a)}, nil
 }
 
 // Close closes the admin's connections, unless it is shared and has other users.
@@ -101,7 +101,7 @@ func (a *Admin) Close() {
 	a.mu.Unlock()
 	close(a.done)
 	a.wg.Wait()
-	a.stopRenewing()
+	a.stopTending()
 	_ = a.cfg.closeClient(func() error { a.a.Close(); return nil }) // closeClient logs the only possible error
 	if a.p != nil {
 		a.cfg.closeProducer(a.p)

@@ -30,6 +30,9 @@ type Config struct {
 	// SendTimeout limits the wait for a record's acknowledgement, even if the context allows
 	// longer. The default is 30 s.
 	SendTimeout time.Duration
+	// MinSession is the shortest session that a Group asks the brokers for. It does not change the other timers that derive
+	// from GroupConfig.SessionTimeout.
+	MinSession time.Duration
 	// MaxMessageBytes is the maximum size of a record, including its framing. The default is
 	// defaults.MessageBytes.
 	MaxMessageBytes int
@@ -93,7 +96,7 @@ func (c Config) common() kafka.ConfigMap {
 		"log_level":            0,
 		"log.connection.close": false,
 		"socket.nagle.disable": true,
-		// This timeout detects a broker that hangs without closing its connections.
+		// This timeout detects a broker that hangs without closing its connections, if DisconnectFenced has not.
 		"socket.timeout.ms":                  int(quantity.CeilMs(min(10*time.Second, c.SendTimeout))),
 		"socket.connection.setup.timeout.ms": 5_000,
 		"reconnect.backoff.ms":               20,

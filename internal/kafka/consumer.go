@@ -32,7 +32,7 @@ type consumer struct {
 	queue unsafe.Pointer
 	// The library writes a byte to signal when the queue ceases to be empty. wakeups is the other end of that pipe.
 	wakeups, signal *os.File
-	stopRenewing    func()
+	stopTending     func()
 	tokens          *TokenCache
 }
 
@@ -49,7 +49,7 @@ func newConsumer(cfg Config, settings *kafka.ConfigMap) (*consumer, error) {
 	if err != nil {
 		return nil, errors.Join(err, wakeups.Close(), signal.Close())
 	}
-	c.stopRenewing = cfg.renewCredentials(c.Consumer)
+	c.stopTending = cfg.tend(c.Consumer)
 	if err := c.signalEvents(); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
@@ -106,6 +106,6 @@ func (c *consumer) hasEvent() bool { return !c.IsClosed() && C.rd_kafka_queue_le
 
 // Close closes the client. The library writes to the pipe until then.
 func (c *consumer) Close() error {
-	c.stopRenewing()
+	c.stopTending()
 	return errors.Join(c.Consumer.Close(), c.signal.Close(), c.wakeups.Close())
 }

@@ -47,7 +47,7 @@ type GroupConfig struct {
 	// the member uses all its partitions.
 	Partitions map[string]int32
 	// SessionTimeout is the time without a heartbeat after which the member's partitions are
-	// reassigned. The default is 6 s.
+	// reassigned, unless Config.MinSession is longer. The default is 6 s.
 	SessionTimeout time.Duration
 	// HeartbeatInterval is the time between heartbeats, from which the member learns of a rebalance.
 	// The default is a sixth of SessionTimeout. An interval below a second is kept only while Poll is
@@ -96,6 +96,12 @@ type Group struct {
 	// membership is the group metadata at the last assignment, or nil while the member has no
 	// partitions.
 	membership atomic.Pointer[kafka.ConsumerGroupMetadata]
+
+	// lastID is the latest member ID that Poll has seen; see removeFormerSelf.
+	lastID string
+	// removals tracks the requests of removeFormerSelf, and stopRemoval cancels the latest.
+	removals    sync.WaitGroup
+	stopRemoval context.CancelFunc
 
 	// mu guards the next two fields.
 	mu sync.Mutex
@@ -156,7 +162,7 @@ func NewGroup(cfg Config, g GroupConfig, listener Listener) (*Group, error) {
 	}
 	settings := kafka.ConfigMap{
 		"group.id":                      g.Group,
-		"session.timeout.ms":            int(quantity.CeilMs(g.SessionTimeout)),
+		"session.timeout.ms":            int(quantity.CeilMs(max(g.SessionTimeout, cfg.MinSession))),
 		"heartbeat.interval.ms":         int(quantity.CeilMs(cmp.Or(g.HeartbeatInterval, max(g.SessionTimeout/6, 100*time.Millisecond)))),
 		"partition.assignment.strategy": strategy,
 		"max.poll.interval.ms":          int(quantity.CeilMs(max(maxPollInterval, g.SessionTimeout))),
@@ -331,7 +337,9 @@ func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]lo
 	if g.group.HeartbeatInterval > 0 {
 		// The library checks whether a heartbeat is due only when its main thread wakes up, which an
 		// idle one does once a second. This request wakes it.
-		_, _ = g.c.GetConsumerGroupMetadata()
+		if now, err := g.c.GetConsumerGroupMetadata(); err == nil {
+			g.removeFormerSelf(now)
+		}
 	}
 	deadline := time.Now().Add(wait)
 	for len(records) < maximum && size < pollBytes {
@@ -580,6 +588,7 @@ func (g *Group) Close() error {
 		return nil
 	}
 	g.closing = true
+	defer g.endRemoval()
 	if len(g.owned) > 0 {
 		g.listener.Revoked(fromKafkaPartitions(g.owned), false)
 		g.owned = nil

@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"context"
 	"errors"
 	"reflect"
 	"strings"
@@ -43,9 +44,46 @@ func (g *Group) MemberID() string {
 	if at == nil {
 		return ""
 	}
-	_, rest, _ := strings.Cut(memberName(at), "\x00")
+	return memberID(at)
+}
+
+// memberID returns the member ID in m, or "" if the consumer has none.
+func memberID(m *kafka.ConsumerGroupMetadata) string {
+	_, ids, _ := parseMetadata(m)
+	_, rest, _ := strings.Cut(ids, "\x00")
 	id, _, _ := strings.Cut(rest, "\x00")
 	return id
+}
+
+// removeFormerSelf removes the member's previous ID from the group, once it has been given a new one. The library abandons
+// its ID after a session timeout without a coordinator. But a new coordinator starts every session afresh, so the
+// rebalance would wait for that ID for another whole session.
+func (g *Group) removeFormerSelf(now *kafka.ConsumerGroupMetadata) {
+	former, id := g.lastID, memberID(now)
+	if id == "" || id == former {
+		return
+	}
+	g.lastID = id
+	if former == "" {
+		return
+	}
+	g.endRemoval()
+	ctx, cancel := context.WithTimeout(context.Background(), max(g.group.SessionTimeout, g.cfg.MinSession))
+	g.stopRemoval = cancel
+	group := g.group.Group
+	g.removals.Go(func() {
+		if err := RemoveMember(ctx, g.cfg, group, former); err != nil && ctx.Err() == nil {
+			g.cfg.Logger.Info("cannot remove this member's former ID; its session must expire instead", "group", group, "error", err)
+		}
+	})
+}
+
+// endRemoval cancels the request of removeFormerSelf, if there is one, and waits for it.
+func (g *Group) endRemoval() {
+	if g.stopRemoval != nil {
+		g.stopRemoval()
+	}
+	g.removals.Wait()
 }
 
 // isSame reports whether two snapshots of the group metadata describe the same membership. With
@@ -76,7 +114,7 @@ func (g *Group) protocolMismatch() error {
 	if g.mismatchSince.IsZero() {
 		g.mismatchSince = time.Now()
 	}
-	if time.Since(g.mismatchSince) < 2*g.group.SessionTimeout {
+	if time.Since(g.mismatchSince) < 2*max(g.group.SessionTimeout, g.cfg.MinSession) {
 		return nil
 	}
 	return txn.Errorf(errcode.FailedPrecondition, "kafka: group %s: other members use a different rebalance protocol "+

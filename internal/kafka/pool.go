@@ -27,6 +27,26 @@ type Pool struct {
 	feeds int
 	// brokers is the comma-separated list of the brokers that a feed has seen, or nil.
 	brokers atomic.Pointer[string]
+	// fences tells all clients, including those that are not shared, when DisconnectFenced has seen a broker leave.
+	fences broadcast
+}
+
+// tendedClient is a producer, a consumer or an admin client.
+type tendedClient interface {
+	saslClient
+	metadataClient
+}
+
+// tend starts the background work that every client needs. Call stop before closing the client.
+func (c Config) tend(client tendedClient) (stop func()) {
+	stopRenewing := c.renewCredentials(client)
+	if c.Pool == nil {
+		return stopRenewing
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	wg.Go(func() { refreshAfterFences(ctx, &c.Pool.fences, client) })
+	return func() { cancel(); wg.Wait(); stopRenewing() }
 }
 
 // SharedAdmin returns the Admin of cfg.Pool, or a new one if there is no Pool. The caller closes it in either case.

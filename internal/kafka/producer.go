@@ -42,7 +42,7 @@ type idempotent struct {
 	firstMu sync.Mutex
 	first   map[logrecord.TopicPartition]*firstRecord // in flight or acknowledged
 
-	stopRenewing func()
+	stopTending func()
 }
 
 // NewProducer returns a Producer. It succeeds even if no broker is reachable.
@@ -82,7 +82,7 @@ func newIdempotent(cfg Config, more kafka.ConfigMap) (*idempotent, error) {
 		return nil, fmt.Errorf("kafka: producer: %w", err)
 	}
 	i := &idempotent{cfg: cfg, p: p, done: make(chan struct{}), first: map[logrecord.TopicPartition]*firstRecord{}}
-	i.stopRenewing = cfg.renewCredentials(p)
+	i.stopTending = cfg.tend(p)
 	i.wg.Go(i.events)
 	i.wg.Go(func() { connect(p) })
 	return i, nil
@@ -168,7 +168,7 @@ func (i *idempotent) close() {
 func (i *idempotent) abandon() {
 	close(i.done)
 	i.wg.Wait()
-	i.stopRenewing()
+	i.stopTending()
 	i.cfg.closeProducer(i.p)
 }
 

@@ -66,7 +66,11 @@ func (c Config) leaveGroup(ctx context.Context, group, id string) error {
 // franzClient returns a franz-go client with the equivalent of Security.settings.
 func (c Config) franzClient(ctx context.Context) (*kgo.Client, error) {
 	seeds := strings.FieldsFunc(c.Bootstrap, func(r rune) bool { return r == ',' || r == ' ' })
-	options := []kgo.Opt{kgo.SeedBrokers(seeds...), kgo.ClientID(c.ClientID), kgo.DisableClientMetrics()}
+	options := []kgo.Opt{
+		kgo.SeedBrokers(seeds...), kgo.ClientID(c.ClientID), kgo.DisableClientMetrics(),
+		// The seed that is tried first may have been on the same lost host as the member.
+		kgo.DialTimeout(firstAttempt), kgo.RequestTimeoutOverhead(firstAttempt),
+	}
 	if c.Security.encrypts() {
 		files, err := reload.OpenTLS(c.Security.TLSFiles(), nil)
 		if err != nil {

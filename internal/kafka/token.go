@@ -159,8 +159,7 @@ type saslClient interface {
 	SetSaslCredentials(username, password string) error
 }
 
-// renewCredentials keeps a client's token or password up to date. Call it for every new client, and call stop before
-// closing that client.
+// renewCredentials keeps a client's token or password up to date, until stop is called.
 func (c Config) renewCredentials(client saslClient) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
