@@ -6,45 +6,57 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-func TestWhoMayRemoveWhom(t *testing.T) {
-	slot := []logrecord.TopicPartition{{Topic: "slots"}}
-	members := []kafka.GroupMember{
-		{ID: "1", Process: "owner", Partitions: slot}, {ID: "2", Process: "other owner", Partitions: slot},
-		{ID: "3", Process: "standby"}, {ID: "4", Process: "other standby"},
-	}
+func TestRemovedProcessDoesNotRetaliate(t *testing.T) {
+	members := []kafka.GroupMember{{ID: "1", Process: "owner"}, {ID: "2", Process: "standby"}}
 	for _, c := range []struct {
-		self, crashed string
-		want          bool
+		self, state string
+		symptom     peers.Symptom
+		want        bool
 	}{
-		{"standby", "owner", true}, {"other owner", "owner", true}, {"standby", "other standby", true},
-		{"owner", "standby", true}, {"removed", "owner", false}, {"standby", "removed", false},
+		{"standby", "Stable", peers.TunnelClosed, true},
+		{"standby", "Stable", peers.Silent, true},
+		{"removed", "Stable", peers.TunnelClosed, false},
+		{"removed", "Stable", peers.Silent, false},
+		{"standby", "PreparingRebalance", peers.TunnelClosed, true},
+		{"standby", "PreparingRebalance", peers.Silent, false},
 	} {
-		if m, ok := removable(members, c.self, c.crashed); ok != c.want || ok && m.Process != c.crashed {
-			t.Errorf("%s suspects %s: got %v, %v", c.self, c.crashed, m, ok)
+		if got := mayRemove(kafka.GroupInfo{State: c.state, Members: members}, c.self, c.symptom); got != c.want {
+			t.Errorf("%+v: got %v", c, got)
 		}
 	}
 }
 
+func TestSessionIsLengthenedOnlyWithGossip(t *testing.T) {
+	cfg := Config{}.WithDefaults()
+	if work, other := cfg.workLog().MinSession, cfg.log().MinSession; work != 30*time.Second || other != 0 {
+		t.Errorf("workers have a session of at least %v, and other members of %v", work, other)
+	}
+	cfg.Cluster.Off = true
+	if got := cfg.workLog().MinSession; got != 0 {
+		t.Errorf("without gossip, workers have a session of at least %v", got)
+	}
+}
+
 // With separate principals, the brokers deny a processor's request for the group of a source.
-func TestCrashedProcessIsSoughtOnlyInGroupsOfItsRoles(t *testing.T) {
+func TestProcessWatchesOnlyGroupsOfItsRoles(t *testing.T) {
 	config := &rkcyv1.PlatformConfig{StorageTargets: []string{"main"}, Sources: []*platformv1.Source{{Name: new("orders")}}}
 	names := topology.NewNames(config)
-	target, source := names.TargetGroup("main"), names.SourceGroup("orders")
+	process, target, source := names.ProcessGroup(), names.TargetGroup("main"), names.SourceGroup("orders")
 	for _, c := range []struct {
 		roles Roles
 		want  []string
 	}{
-		{Roles{Processor: true}, nil},
-		{Roles{Processor: true, Storage: true}, []string{target}},
-		{AllRoles(), []string{target, source}},
+		{Roles{Processor: true}, []string{process}},
+		{Roles{Storage: true}, []string{target}},
+		{AllRoles(), []string{process, target, source}},
 	} {
-		if got := readerGroups(names, config, c.roles.names()); !slices.Equal(got, c.want) {
+		if got := workGroups(names, config, c.roles); !slices.Equal(got, c.want) {
 			t.Errorf("%v: got %v, want %v", c.roles.names(), got, c.want)
 		}
 	}

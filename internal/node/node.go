@@ -186,7 +186,7 @@ func (c *components) supervise(ctx context.Context, name string, run func(contex
 
 // wait waits for all components to stop. The evicted channel is closed if the process must stop working (see
 // member.Member.Evicted). Its components may then hang, so wait gives up after the grace period. That period must
-// be long enough for the components' consumer group sessions to expire.
+// be long enough for other processes to take over their work.
 func (c *components) wait(evicted <-chan struct{}, grace time.Duration) {
 	done := make(chan struct{})
 	go func() {
@@ -208,12 +208,16 @@ func (c *components) wait(evicted <-chan struct{}, grace time.Duration) {
 func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Monitor) error {
 	// The platform watch stops last. A processor that is stopped during a takeover finishes it, and waits for the watch.
 	last := &components{logger: n.cfg.Logger, failed: &n.failedTasks}
-	defer last.wait(n.member.Evicted(), time.Second)
+	defer last.wait(n.member.Evicted(), 3*time.Second) // the member takes up to 2 s to record its departure
 	watching, stopWatching := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopWatching()
 	last.supervise(watching, "platform watch", n.member.Watch)
 	// So does the tunnel, or other processors would take this one for crashed while it releases its partitions.
 	last.Go(func() { n.peers.Serve(watching) })
+	// The same holds for the session. As long as that lasts, publishers wait for the process's acknowledgements.
+	last.supervise(watching, "member", n.member.KeepSession)
+	last.supervise(watching, "acknowledgements", n.member.Acknowledge)
+	last.supervise(watching, "broker watch", func(ctx context.Context) error { return kafka.DisconnectFenced(ctx, n.cfg.log()) })
 
 	c := &components{logger: n.cfg.Logger, failed: &n.failedTasks}
 	defer c.wait(n.member.Evicted(), 2*n.cfg.SessionTimeout)
@@ -225,8 +229,6 @@ func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Mo
 	front, stopFront := context.WithCancel(ctx)
 	defer stopFront()
 
-	c.supervise(core, "member", n.member.KeepSession)
-	c.supervise(core, "acknowledgements", n.member.Acknowledge)
 	c.supervise(core, "lag detector", n.member.WatchLag)
 	c.supervise(core, "topic watch", n.member.WatchTopics)
 	c.Go(func() { n.peers.Gossip(front, n.localState()) })
@@ -251,6 +253,7 @@ func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Mo
 	c.supervise(core, "problem monitor", m.WatchProblems)
 	if roles.Processor || roles.Storage {
 		c.supervise(core, "progress watch", m.WatchProgress)
+		c.supervise(core, "failure detector", n.detectFailures)
 	}
 	if roles.Processor || n.cfg.writes(n.cfg.Platform.Primary()) {
 		c.supervise(core, "indexes", func(ctx context.Context) error {

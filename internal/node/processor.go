@@ -80,6 +80,14 @@ func (r *processorRole) ready() bool {
 	return p != nil && p.Ready()
 }
 
+// rejoined is Processor.Rejoined of the current processor, or the zero time.
+func (r *processorRole) rejoined() time.Time {
+	if p := r.current.Load(); p != nil {
+		return p.Rejoined()
+	}
+	return time.Time{}
+}
+
 // setPauses tells the processor which partitions are paused and which edges are fenced.
 func (r *processorRole) setPauses(s *registry.State) {
 	var set *processor.PauseSet
@@ -174,7 +182,6 @@ func (r *processorRole) start(ctx context.Context, p *process, names topology.Na
 	}
 	c.supervise(ctx, "repartition watch", func(ctx context.Context) error { return r.versions.WatchRepartitions(ctx, r.cfg.log(), names) })
 	c.supervise(ctx, "processor watch", m.WatchProcessors)
-	c.supervise(ctx, "failure detector", p.removeCrashedProcessors)
 	c.supervise(ctx, "processor", func(ctx context.Context) error {
 		// Once m.Announced is closed, the node has read every pause that was published before it joined, so the
 		// processor does not start a partition that an operator has already paused.
@@ -245,7 +252,7 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 		Functions:      r.cfg.Application.FunctionSet(),
 		EdgeWaiters:    txnsubmit.InstanceShare(int(r.cfg.Platform.GetEdge().GetMaxInFlight())),
 		Budgets:        r.budgets,
-		Stream:         r.cfg.log(),
+		Stream:         r.cfg.workLog(),
 		Group:          names.ProcessGroup(),
 		Process:        r.id,
 		SlotTopic:      m.SlotTopic,

@@ -106,8 +106,8 @@ func (s *storageRole) start(ctx context.Context, router *topology.Router, c *com
 // one Concern.
 func (s *storageRole) runWriter(ctx context.Context, target string, readers []*storageReader) error {
 	w, err := writer.New(writer.Config{
-		State: s.member.State, Process: s.id,
-		Stream: s.cfg.log(), Published: s.published, Target: s.targets[target], TargetName: target, SessionTimeout: s.cfg.SessionTimeout,
+		State: s.member.State, Process: s.id, SessionTimeout: s.cfg.SessionTimeout,
+		Stream: s.cfg.workLog(), Published: s.published, Target: s.targets[target], TargetName: target,
 		Logger: s.cfg.Logger.With("target", target), TracerProvider: s.cfg.TracerProvider, MeterProvider: s.cfg.MeterProvider,
 		FlowControl: target == s.cfg.Platform.Primary().GetName() && s.cfg.Platform.GetStorage().GetFlowControl(),
 	})

@@ -47,9 +47,13 @@ type assigner struct {
 	conflict atomic.Pointer[Stall]
 	// existing holds the latest list of the brokers' topics. It is used only if there are retired topics.
 	existing atomic.Pointer[map[string]int]
+	// rejoined is the result of Processor.Rejoined, or nil.
+	rejoined atomic.Pointer[time.Time]
 
 	// The remaining fields belong to the goroutine that polls the group.
 
+	// memberID is the latest ID under which the processor had an assignment.
+	memberID string
 	// topics is the current subscription.
 	topics []string
 	// joined is set by the group's first assignment.
@@ -124,6 +128,12 @@ func (a *assigner) run(ctx context.Context) error {
 		if _, err := a.group.Poll(ctx, 1, a.pollWait()); err != nil {
 			return err
 		}
+		if id := a.group.MemberID(); id != "" && id != a.memberID {
+			if a.memberID != "" {
+				a.rejoined.Store(new(time.Now()))
+			}
+			a.memberID = id
+		}
 		if a.joined && !a.complete {
 			a.complete = a.allOwned(ctx)
 		}
@@ -134,6 +144,14 @@ func (a *assigner) run(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// Rejoined returns when the processor last returned to its group after it had been removed, or the zero time.
+func (p *Processor) Rejoined() time.Time {
+	if at := p.assigner.rejoined.Load(); at != nil {
+		return *at
+	}
+	return time.Time{}
 }
 
 // pollWait returns the timeout for a poll of the group.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
@@ -202,6 +203,16 @@ func (c *Cluster) Find(id string) (Node, bool) {
 	defer c.mu.Unlock()
 	n, ok := c.nodes[id]
 	return n, ok
+}
+
+// Ping reports whether a node, which need not be a member any more, answers within half a second.
+func (c *Cluster) Ping(n Node) bool {
+	addr, err := netip.ParseAddrPort(n.Addr)
+	if err != nil {
+		return false
+	}
+	_, err = c.list.Ping(n.ID, net.UDPAddrFromAddrPort(addr))
+	return err == nil
 }
 
 // ReplicaSet returns the members of a replica set.

@@ -2,6 +2,7 @@ package healthcheck
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -59,6 +60,7 @@ func (col *collector) collect(ctx context.Context) (err error) {
 		return err
 	}
 
+	col.dropDeadMembers()
 	col.compareTopicIDs(ctx)
 	col.readSourceSettings(ctx)
 	if col.deep {
@@ -68,6 +70,15 @@ func (col *collector) collect(ctx context.Context) (err error) {
 		}
 	}
 	return nil
+}
+
+// dropDeadMembers removes the members of dead processes from the described groups. If no other process is left to remove
+// them, the brokers list them until their long sessions expire.
+func (col *collector) dropDeadMembers() {
+	for name, group := range col.positions.groups {
+		group.Members = slices.DeleteFunc(group.Members, func(m kafka.GroupMember) bool { return m.Process != "" && !col.alive[m.Process] })
+		col.positions.groups[name] = group
+	}
 }
 
 // describe runs a query for at most describeTimeout.

@@ -44,7 +44,7 @@ type Config struct {
 	RequireCredentials bool
 	// Clock, if set, replaces real time for transactions and schedules.
 	Clock *Clock
-	// SessionTimeout is the time after which others take over from a processor or an edge that the test
+	// SessionTimeout determines how soon others take over from a processor or an edge that the test
 	// has frozen or killed. Default 2 s.
 	SessionTimeout time.Duration
 	// Timeout is the timeout for every method that waits. Default 1 min.

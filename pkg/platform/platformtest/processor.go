@@ -135,7 +135,7 @@ func (p *Platform) newProcessor() *Processor {
 	return x
 }
 
-// Freeze blocks all traffic between the processor and the broker. After the session timeout, other
+// Freeze blocks all traffic between the processor and the broker. After two session timeouts, other
 // processors take over its partitions.
 func (x *Processor) Freeze() { x.m.p.links.Hold(x.m.client) }
 
