@@ -180,11 +180,11 @@ func (s step) typed() txn.TypedStep[*instance] {
 type service struct{ runner txn.Runner }
 
 const (
-	serviceName    = "rkcy.chaos.Ledger"
+	serviceName    = "chaos.Ledger" // with the prefix "rkcy.", the Go client would neither share a stream nor retry
 	method         = "/" + serviceName + "/Run"
 	transferMethod = "/" + serviceName + "/Transfer"
 	readMethod     = "/" + serviceName + "/Read"
-	protoFile      = "rkcy/chaos/ledger.proto"
+	protoFile      = "chaos/ledger.proto"
 )
 
 // run runs a []step as one transaction, and returns a [][]string with the entries that each step returned.
@@ -262,7 +262,7 @@ func describe() error {
 	crud := &descriptorpb.MethodOptions{}
 	proto.SetExtension(crud, rkcyv1.E_Crud, rkcyv1.Crud_READ)
 	file, err := protodesc.NewFile(&descriptorpb.FileDescriptorProto{
-		Name: proto.String(protoFile), Package: proto.String("rkcy.chaos"), Syntax: proto.String("proto3"),
+		Name: proto.String(protoFile), Package: proto.String("chaos"), Syntax: proto.String("proto3"),
 		Dependency: []string{"google/protobuf/wrappers.proto", "rkcy/v1/txn.proto"},
 		Service: []*descriptorpb.ServiceDescriptorProto{{
 			Name: proto.String("Ledger"),

@@ -17,16 +17,21 @@ import (
 // directory if dir is empty.
 func ownBrokers(t *testing.T, dir string, properties map[string]string) *apachekafka.Cluster {
 	t.Helper()
-	if err := stopSharedBrokers(); err != nil { // a small machine cannot run these three brokers in addition to the shared three
+	return ownCluster(t, apachekafka.Config{Brokers: 3, HeapMB: 320, DataDir: dir, Properties: properties})
+}
+
+func ownCluster(t *testing.T, cfg apachekafka.Config) *apachekafka.Cluster {
+	t.Helper()
+	if err := stopSharedBrokers(); err != nil { // a small machine cannot run these brokers in addition to the shared three
 		t.Fatal(err)
 	}
-	k, err := apachekafka.Start(t.Context(), apachekafka.Config{Brokers: 3, HeapMB: 320, DataDir: dir, Properties: properties})
+	k, err := apachekafka.Start(t.Context(), cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
 		if keep := os.Getenv(envLogs); keep != "" && t.Failed() {
-			for i := range 3 {
+			for i := range cfg.Brokers {
 				log, _ := os.ReadFile(filepath.Join(k.DataDir(), fmt.Sprint("broker-", i), "server.log"))
 				_ = os.WriteFile(filepath.Join(keep, fmt.Sprintf("%s-broker-%d.log",
 					strings.ReplaceAll(t.Name(), "/", "-"), i+1)), log, 0o600)
@@ -90,7 +95,7 @@ func brokers(t *testing.T) {
 	must(errors.Join(k.ResumeBroker(1), k.StartBroker(t.Context(), 2)))
 	report("all brokers restored", began)
 	l.stop()
-	if n := a.removals(); n > 0 {
+	if n := a.crashVerdicts(); n > 0 {
 		t.Errorf("%d healthy processors were removed from the group", n)
 	}
 	l.verify(a, 300, edge)

@@ -45,7 +45,7 @@ type site struct {
 	Session   time.Duration
 	// Lease is the length of the lease for direct reads; 0 is the default.
 	Lease time.Duration
-	// SendTimeout bounds the delivery of a record to the brokers; 0 means 4 s.
+	// SendTimeout bounds the delivery of a record to the brokers; 0 means 4 s. It may be defaultTimeouts.
 	SendTimeout time.Duration
 	// CacheBytes bounds the processor's cache; 0 is the default.
 	CacheBytes int64
@@ -57,6 +57,10 @@ type site struct {
 	NoCluster bool
 	// Tunnel, if set, is the address of the tunnel. The process then resets and refuses its connections on SIGWINCH.
 	Tunnel netip.AddrPort
+	// Gossip, if set, is the address for gossip. The process then stops receiving any on SIGWINCH.
+	Gossip netip.AddrPort
+	// GRPC is the address of the edge; the default is a free port.
+	GRPC string
 	// MaxInFlight limits the edge's concurrent requests; 0 is the default.
 	MaxInFlight int
 	// If Exact is true, the process runs the garbage collector before each report of its live heap
@@ -90,6 +94,9 @@ type site struct {
 
 const partitions = 2
 
+// defaultTimeouts is the site.SendTimeout that leaves the timeouts of the Kafka clients as users have them.
+const defaultTimeouts time.Duration = -1
+
 func (s site) application() node.Application {
 	if s.Teller {
 		return tellerApplication()
@@ -110,13 +117,16 @@ func (s site) platform() platformfile.Config {
 		}},
 		Storage: &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: new(s.DSN)}}},
 		Edge: &platformv1.Edge{
-			Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0"),
+			Http: new("127.0.0.1:0"), Grpc: new(cmp.Or(s.GRPC, "127.0.0.1:0")),
 			MaxInFlight: new(cmp.Or(int32(s.MaxInFlight), platformv1.Default_Edge_MaxInFlight)),
 		},
 		Processor: &platformv1.Processor{
 			CacheBytes: new(strconv.FormatInt(cmp.Or(s.CacheBytes, defaults.CacheBytes), 10)),
 		},
 	}}
+	if s.SendTimeout == defaultTimeouts {
+		cfg.Kafka.Extra = nil
+	}
 	if s.Teller {
 		cfg.Concerns = []*platformv1.Concern{{Name: new(tellerv1.AccountConcern), Partitions: new(int32(partitions))}}
 		return s.application().Complete(cfg)
@@ -174,6 +184,10 @@ func child(s site) error {
 	if s.Tunnel.IsValid() {
 		cluster.Tunnel.Listen = s.Tunnel.String()
 		shutPortOnSignal(int(s.Tunnel.Port()))
+	}
+	if s.Gossip.IsValid() {
+		cluster.Listen = s.Gossip.String()
+		shutPortOnSignal(int(s.Gossip.Port()))
 	}
 	for _, off := range s.Off {
 		failpointtest.Disable(off)
@@ -272,7 +286,7 @@ func armOnSignal(file string) {
 }
 
 // shutPortOnSignal shuts down the process's listener on a TCP port, and the connections that it has accepted, on SIGWINCH.
-// To its peers, that looks the same as the death of the process.
+// To its peers, that looks the same as the death of the process. Datagrams for the port no longer arrive either.
 func shutPortOnSignal(port int) {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, syscall.SIGWINCH)
@@ -281,8 +295,14 @@ func shutPortOnSignal(port int) {
 		for fd := range 4096 {
 			local, _ := syscall.Getsockname(fd)
 			kind, _ := syscall.GetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_TYPE)
-			if at, ok := local.(*syscall.SockaddrInet4); ok && at.Port == port && kind == syscall.SOCK_STREAM {
+			at, ok := local.(*syscall.SockaddrInet4)
+			if !ok || at.Port != port {
+				continue
+			}
+			if kind == syscall.SOCK_STREAM {
 				_ = syscall.Shutdown(fd, syscall.SHUT_RDWR)
+			} else { // a connected socket receives only from its peer
+				_ = syscall.Connect(fd, at)
 			}
 		}
 	}()

@@ -7,11 +7,14 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"testing"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // offsetsTopic holds the state of consumer groups. The leaders of its partitions are the group coordinators.
@@ -65,6 +68,18 @@ func (c cluster) placements(ctx context.Context, match func(topic string) bool) 
 		return cmp.Or(strings.Compare(a.topic, b.topic), cmp.Compare(a.partition, b.partition))
 	})
 	return all, nil
+}
+
+// awaitInSync waits until all replicas of all partitions are in sync.
+func (c cluster) awaitInSync(t testing.TB) {
+	t.Helper()
+	testkit.Eventually(t, "all replicas are in sync", func() error {
+		all, err := c.placements(t.Context(), func(string) bool { return true })
+		if i := slices.IndexFunc(all, func(p placement) bool { return p.inSync < len(p.replicas) }); i >= 0 {
+			return fmt.Errorf("%+v", all[i])
+		}
+		return err
+	})
 }
 
 // elect moves the leadership of each partition in wanted to the broker in its leader field: it

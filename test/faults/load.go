@@ -19,6 +19,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	edgeclient "github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
@@ -78,6 +79,9 @@ type load struct {
 	// interval, if not 0, is the mean time between the starts of a client's operations. It replaces
 	// pace. Set it before start.
 	interval time.Duration
+	// own, if set, has a Go client for each of the clients, which then leave keys, timeouts and retries to it. Set it
+	// before start.
+	own []grpc.ClientConnInterface
 
 	mu      sync.Mutex
 	ops     []*operation
@@ -183,8 +187,11 @@ func call(ctx context.Context, c grpc.ClientConnInterface, steps []step) ([][]st
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, opTimeout)
-	defer cancel()
+	if _, hasTimeout := c.(*edgeclient.Client); !hasTimeout {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, opTimeout)
+		defer cancel()
+	}
 	out := &wrapperspb.BytesValue{}
 	if err := c.Invoke(ctx, method, wrapperspb.Bytes(in), out); err != nil {
 		return nil, err
@@ -207,9 +214,12 @@ func (l *load) start() {
 				steps := l.choose(rng)
 				// Reads have no key, because a retry would get current data instead of the same response.
 				writes := slices.ContainsFunc(steps, func(s step) bool { return s.Command != commandLook })
-				if key := l.newIdempotencyKey(i); key != "" && writes {
+				switch key := l.newIdempotencyKey(i); {
+				case l.own != nil:
+					o, err = l.do(i, l.own[i], steps)
+				case key != "" && writes:
 					o, err = l.doKeyed(ctx, i, rng, key, steps)
-				} else {
+				default:
 					o, err = l.do(i, l.edge(rng), steps)
 				}
 				if err != nil {
@@ -284,7 +294,7 @@ func (l *load) choose(rng *rand.Rand) []step {
 }
 
 // do runs and records one operation. It returns an error only for an invalid response.
-func (l *load) do(client int, c *grpc.ClientConn, steps []step) (*operation, error) {
+func (l *load) do(client int, c grpc.ClientConnInterface, steps []step) (*operation, error) {
 	o := l.begin(steps)
 	pending := l.recorder.Begin(client, recorded(o)...)
 	answer, err := call(context.Background(), c, o.steps)
@@ -362,6 +372,17 @@ func recorded(o *operation) (out []isolation.Step) {
 		out = append(out, r)
 	}
 	return out
+}
+
+// awaitRunning waits until the operations that are running now have ended.
+func (l *load) awaitRunning() {
+	l.t.Helper()
+	now := time.Now()
+	testkit.Until(l.t, "the running operations end", func() bool {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		return !slices.ContainsFunc(l.ops, func(o *operation) bool { return o.began.Before(now) && o.ended.IsZero() })
+	})
 }
 
 // succeed waits until n more operations have succeeded, and returns how long it waited for the

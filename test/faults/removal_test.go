@@ -14,14 +14,15 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
-// removed is what a process logs when it has removed another from the processors' group.
-const removed = "removed a processor whose tunnel has closed"
+// removed is what a process logs when it has removed another from a group.
+const removed = "removed a process from a group"
 
 func (a *arena) countLogged(text string) (n int) {
 	for _, p := range a.processes {
@@ -30,9 +31,12 @@ func (a *arena) countLogged(text string) (n int) {
 	return n
 }
 
-func (a *arena) removals() int { return a.countLogged(removed) }
+// crashVerdicts counts the removals of processes that seemed to have died, and not only to be slow.
+func (a *arena) crashVerdicts() int {
+	return a.countLogged(removed + ", because " + string(peers.TunnelClosed))
+}
 
-// hasRemoved reports whether some process has removed p from the processors' group.
+// hasRemoved reports whether some process has removed p from a group.
 func (a *arena) hasRemoved(p *process) bool {
 	return slices.ContainsFunc(a.processes, func(other *process) bool {
 		for line := range strings.Lines(other.log(64 << 20)) {
@@ -237,7 +241,7 @@ func starved(t *testing.T) {
 	}
 	l.succeed(20)
 	l.stop()
-	if n := a.removals(); n > 0 {
+	if n := a.crashVerdicts(); n > 0 {
 		t.Errorf("%d healthy processors were removed from the group", n)
 	}
 	l.verify(a, 20, edge)

@@ -14,6 +14,7 @@ func scenarios() []scenario {
 		{"tunnel-reset", tunnelReset},
 		{"frozen-owner", frozenOwner},
 		{"starved", starved},
+		{"host-loss", hostLoss},
 		{"log-routing", logRouting},
 		{"failpoints", killAtPoints},
 		{"zombie", zombie},
@@ -53,6 +54,7 @@ func scenarios() []scenario {
 		{"leaks", leaks},
 		// These stop the shared cluster, so they come last.
 		{"brokers", brokers},
+		{"broker-loss", brokerLoss},
 		{"broker-disk-full", brokerDiskFull},
 		{"soak", soak},
 	}

@@ -28,6 +28,9 @@ type soakFault struct {
 	target  string
 	// stalls is true if no operation may succeed while the fault lasts, even without other faults.
 	stalls bool
+	// silences is true if the fault can keep a live victim from the brokers, or all processes if it has no victim. That
+	// explains a takeover.
+	silences bool
 	// spring is set for a trap, which is a fault that strikes at a certain point in a worker's code. It arms the trap
 	// in all victims, and returns the one in which it has fired. A trap needs a working platform, so it is always the
 	// first fault of its episode. Other faults overlap with the recovery from it.
@@ -37,10 +40,10 @@ type soakFault struct {
 	begin func(victim *resident) (end func())
 }
 
-func (s *soakRun) must(err error) {
-	s.t.Helper()
+func (a *arena) must(err error) {
+	a.t.Helper()
 	if err != nil {
-		s.t.Fatal(err)
+		a.t.Fatal(err)
 	}
 }
 
@@ -64,7 +67,7 @@ func (s *soakRun) processFaults() []soakFault {
 	faults := []soakFault{
 		{name: "worker killed", victims: mortal, begin: kill},
 		{name: "worker stopped", victims: mortal, begin: stop},
-		{name: "worker frozen", victims: s.workers, begin: freeze},
+		{name: "worker frozen", victims: s.workers, silences: true, begin: freeze},
 		{name: "edge killed", victims: s.edges[1:], begin: kill},
 		{name: "edge stopped", victims: s.edges[1:], begin: stop},
 		{name: "edge frozen", victims: s.edges, begin: freeze},
@@ -89,7 +92,7 @@ func (s *soakRun) processFaults() []soakFault {
 				},
 			},
 			soakFault{
-				name: "worker frozen at " + string(point), victims: s.workers, begin: freeze,
+				name: "worker frozen at " + string(point), victims: s.workers, silences: true, begin: freeze,
 				spring: func(victims []*resident) *resident {
 					r := s.spring(victims, trap{FreezeAt: at})
 					// The worker stops itself after it has claimed the trap. If it were stopped and resumed
@@ -163,6 +166,7 @@ func (s *soakRun) awaitTrap(victims []*resident, fired func() bool) {
 		spared.signal(syscall.SIGSTOP)
 		defer spared.signal(syscall.SIGCONT)
 		s.handovers++
+		s.silenced[spared.name] = true
 	}
 	if !within(patience, fired) {
 		s.t.Fatalf("the trap did not fire within %v", patience)
@@ -174,7 +178,7 @@ func (s *soakRun) networkFaults() (faults []soakFault) {
 	for _, f := range linkFaults() {
 		kafka := func(r *resident) func() { f.inject(r.kafka.link); return r.kafka.link.heal }
 		faults = append(faults,
-			soakFault{name: "worker cut off from the brokers: " + f.name, victims: s.workers, begin: kafka},
+			soakFault{name: "worker cut off from the brokers: " + f.name, victims: s.workers, silences: true, begin: kafka},
 			soakFault{name: "edge cut off from the brokers: " + f.name, victims: s.edges, begin: kafka},
 			soakFault{name: "worker cut off from the database: " + f.name, victims: s.workers, begin: func(r *resident) func() {
 				f.inject(r.postgres.link)
@@ -215,7 +219,7 @@ func (s *soakRun) brokerFaults() []soakFault {
 	return []soakFault{
 		{name: "broker killed", target: "brokers", begin: func(*resident) func() { return kill(s.rng.IntN(3)) }},
 		{name: "broker frozen", target: "brokers", begin: func(*resident) func() { return freeze(s.rng.IntN(3)) }},
-		{name: "broker killed, another frozen", target: "brokers", stalls: true, begin: func(*resident) func() {
+		{name: "broker killed, another frozen", target: "brokers", stalls: true, silences: true, begin: func(*resident) func() {
 			i := s.rng.Perm(3)
 			resume, restart := freeze(i[0]), kill(i[1])
 			return func() { resume(); restart() }

@@ -137,6 +137,12 @@ type soakRun struct {
 	elections, moved int
 	slowestRecovery  time.Duration
 	began            time.Time
+	// silenced has the names of the workers that this episode's faults may have kept from the brokers.
+	silenced map[string]bool
+	// deposals has the number of times that each process had lost its partitions by the end of the last episode.
+	// explained and unexplained divide their sum.
+	deposals               map[*process]int
+	explained, unexplained int
 
 	// rounds holds the unverified rounds. The last one is running.
 	rounds   []*load
@@ -167,6 +173,7 @@ func newSoakRun(t *testing.T) *soakRun {
 	s := &soakRun{
 		arena: a, brokers: brokers, cluster: a.cluster(), admin: a.admin(),
 		rng: source(40), injected: map[string]int{}, ledger: newLedger(), began: time.Now(),
+		silenced: map[string]bool{}, deposals: map[*process]int{},
 		trapFile: filepath.Join(t.TempDir(), "trap"),
 	}
 	for i := range 3 {
@@ -276,6 +283,11 @@ func (s *soakRun) episode() {
 		}
 		ends, stalls = append(ends, f.begin(victim)), stalls || f.stalls
 		s.injected[f.name]++
+		for _, r := range s.workers {
+			if f.silences && (victim == nil || victim == r) {
+				s.silenced[r.name] = true
+			}
+		}
 	}
 	s.sleep(2 * soakSession) // some faults outlast the session timeout, and some do not
 	s.episodes++
@@ -296,6 +308,7 @@ func (s *soakRun) episode() {
 	took := time.Since(ended).Round(100 * time.Millisecond)
 	s.slowestRecovery = max(s.slowestRecovery, took)
 	names[len(names)-1] += fmt.Sprintf("; recovered after %v", took)
+	s.countTakeovers()
 	// Without this wait, package oncall would take the brief outages of consecutive episodes for one long outage.
 	testkit.Eventually(s.t, "requests stop failing", func() error {
 		if rounds := s.oncall.Failing(); rounds > 0 {
@@ -303,6 +316,25 @@ func (s *soakRun) episode() {
 		}
 		return nil
 	})
+}
+
+// deposed matches the log line of a live processor that has been removed from its group, or whose session has expired.
+var deposed = regexp.MustCompile(`msg="partitions revoked" partitions=\d+ lost=true`)
+
+// countTakeovers counts the takeovers from live workers since the last call. The fault of another process, of the
+// database or of a single broker explains none. Their number depends on the machine, so it does not fail the test.
+func (s *soakRun) countTakeovers() {
+	for _, p := range s.processes {
+		n := len(deposed.FindAllString(p.log(64<<20), -1)) - s.deposals[p]
+		s.deposals[p] += n
+		if s.silenced[p.name] {
+			s.explained += n
+		} else if n > 0 {
+			s.unexplained += n
+			s.t.Logf("no fault explains why %s (pid %d) has lost its partitions", p.name, p.cmd.Process.Pid)
+		}
+	}
+	clear(s.silenced)
 }
 
 // balance acts as a load balancer that has noticed that an edge is down, and directs its clients to the other one.
@@ -370,13 +402,7 @@ func (s *soakRun) awaitRecovery() {
 			_ = p.conn.Close() // or it would keep reconnecting
 		}
 	}
-	testkit.Eventually(t, "all replicas are in sync", func() error {
-		all, err := s.cluster.placements(t.Context(), func(string) bool { return true })
-		if i := slices.IndexFunc(all, func(p placement) bool { return p.inSync < len(p.replicas) }); i >= 0 {
-			return fmt.Errorf("%+v", all[i])
-		}
-		return err
-	})
+	s.cluster.awaitInSync(t)
 	for _, e := range s.edges {
 		l.readAll(e.process)
 	}
@@ -411,7 +437,8 @@ func (s *soakRun) summarize() {
 		fmt.Fprintf(&text, "\n%5d  %s", s.injected[name], name)
 	}
 	s.t.Logf("MEASURED soak: seed %d, %v; %v; %d faults in %d episodes (%d with several faults); "+
-		"%d of %d traps fired (%d after a handover); %d leaders moved; slowest recovery %v%s",
+		"%d of %d traps fired (%d after a handover); %d leaders moved; slowest recovery %v; "+
+		"%d takeovers from live workers that a fault explains, and %d that none does%s",
 		*seed, s.elapsed(), s.totals, s.faultCount(), s.episodes, s.overlapping,
-		s.fired, s.traps, s.handovers, s.moved, s.slowestRecovery, &text)
+		s.fired, s.traps, s.handovers, s.moved, s.slowestRecovery, s.explained, s.unexplained, &text)
 }

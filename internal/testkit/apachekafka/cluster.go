@@ -17,6 +17,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
@@ -71,6 +73,21 @@ func Replicated() Config {
 		// long, which delays every write.
 		"replica.fetch.backoff.ms": "100",
 	}}
+}
+
+// DefaultTiming returns the properties that restore Kafka's own timing, where that of a test cluster differs.
+func DefaultTiming() map[string]string {
+	return map[string]string{
+		"broker.session.timeout.ms": "9000", "broker.heartbeat.interval.ms": "2000", "group.initial.rebalance.delay.ms": "3000",
+	}
+}
+
+// RecommendedTiming returns the properties that docs/guide/deployment.md#prepare-kafka recommends.
+func RecommendedTiming() map[string]string {
+	return map[string]string{
+		"broker.session.timeout.ms": "3000", "broker.heartbeat.interval.ms": "500", "replica.fetch.backoff.ms": "100",
+		"group.initial.rebalance.delay.ms": "0",
+	}
 }
 
 // WithDefaults returns c with zero values replaced by their defaults.
@@ -416,11 +433,40 @@ func (k *Cluster) PID(i int) int {
 	return k.nodes[i].pid
 }
 
+// ActiveController returns the index of the broker that is the active controller. The metadata cannot tell, because it
+// names a random broker.
+func (k *Cluster) ActiveController(ctx context.Context) (int, error) {
+	client, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(k.Bootstrap(), ",")...))
+	if err != nil {
+		return 0, err
+	}
+	defer client.Close()
+	request := kmsg.NewPtrDescribeQuorumRequest()
+	request.Topics = []kmsg.DescribeQuorumRequestTopic{
+		{Topic: "__cluster_metadata", Partitions: []kmsg.DescribeQuorumRequestTopicPartition{{Partition: 0}}},
+	}
+	quorum, err := request.RequestWith(ctx, client)
+	if err != nil {
+		return 0, fmt.Errorf("kafka: describe the quorum: %w", err)
+	}
+	if len(quorum.Topics) != 1 || len(quorum.Topics[0].Partitions) != 1 || quorum.Topics[0].Partitions[0].LeaderID < 1 {
+		return 0, fmt.Errorf("kafka: the quorum has no leader: %+v", quorum)
+	}
+	return int(quorum.Topics[0].Partitions[0].LeaderID) - 1, nil
+}
+
 // KillBroker kills broker i (SIGKILL).
 func (k *Cluster) KillBroker(i int) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.nodes[i].kill()
+}
+
+// StopBroker shuts broker i down in order (SIGTERM).
+func (k *Cluster) StopBroker(i int) error {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.nodes[i].stop(3 * stopGrace)
 }
 
 // StartBroker restarts broker i at the same address, and waits until it has joined the cluster.

@@ -275,12 +275,14 @@ var all = []slice{
 	{"faults-members", "processes join, leave and are upgraded, and clocks jump", faults("all", members)},
 	{"faults-functions", "sagas move money through outages, and functions change in a rolling upgrade", faults("all", functions)},
 	{"faults-brokers", "brokers fail", faults("all", brokers)},
+	{"faults-machines", "one broker or host of a deployment with default settings is lost", faults("all", machines)},
 	{"faults-networks", "networks fail, and records arrive late or twice", faults("all", networks)},
 	{"faults-unguarded", "the suite finds errors when a mechanism is disabled", faults("all", unguarded)},
 	{"faults-alerts", "status and the alerts report lasting outages, and ignore hostile clients", faults("embedded", alerts)},
 	{"faults-attacks", "one end user, and then 50, attack every method of the examples", faults("embedded", attacks)},
 	{"faults-load", "databases fail, memory and disks are full, input is bad", []call{
-		chaos("all").only(chaosTests).skip(subtests(leaders, processes, members, functions, brokers, networks, unguarded, alerts, attacks)),
+		chaos("all").only(chaosTests).skip(
+			subtests(leaders, processes, members, functions, brokers, machines, networks, unguarded, alerts, attacks)),
 	}},
 	{"drill", "disasters and operator mistakes, with their remedies", []call{plain("test/e2e").only(drills).skip(releases)}},
 	{"releases", "upgrades and rollbacks under load, and a job over a million instances", []call{plain("test/e2e").only(releases)}},
@@ -308,6 +310,7 @@ const (
 	members   = "standbys|tunnel-reset|frozen-owner|starved|sale|growth|storm|storm-standbys|clocks|upgrade"
 	functions = "sagas|live-queries|function-upgrade|unversioned-upgrade"
 	brokers   = "brokers|broker-disk-full"
+	machines  = "broker-loss|host-loss"
 	networks  = "late-append|networks|duplicates"
 	unguarded = "unguarded|live-unguarded"
 	alerts    = "outages|cut-off|hostile"
