@@ -89,7 +89,7 @@ bench: ## benchmark deployments on Apache Kafka against handwritten baselines
 	$(BIN)/bench $(BENCHFLAGS)
 
 .PHONY: gameday
-gameday: ## kill a processor and a broker, stop PostgreSQL and roll out a release under ten minutes of load; audit it and draw a chart
+gameday: ## kill a processor and two brokers in turn, freeze a host, stop PostgreSQL and roll out a release under ten minutes of load; audit it and draw a chart
 	$(GO) build -C test -o ../$(BIN)/bench ./cmd/bench
 	$(BIN)/bench gameday $(BENCHFLAGS)
 

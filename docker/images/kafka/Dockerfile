@@ -23,6 +23,10 @@ ENV CLUSTER_ID=cm9ja2V0Y3ljbGUtMDAwMQ \
     # Kafka does not fsync by default, so a single node would lose acknowledged
     # records on power loss.
     KAFKA_LOG_FLUSH_INTERVAL_MESSAGES=1 \
+    # The recommended timing; see docs/guide/deployment.md#prepare-kafka.
+    KAFKA_BROKER_SESSION_TIMEOUT_MS=3000 \
+    KAFKA_BROKER_HEARTBEAT_INTERVAL_MS=500 \
+    KAFKA_REPLICA_FETCH_BACKOFF_MS=100 \
     KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS=0 \
     # Allow session timeouts below 6 s.
     KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS=500 \

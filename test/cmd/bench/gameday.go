@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -19,6 +20,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/base/heap"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
 	bankv1 "github.com/rocketcycle/rocketcycle/test/cmd/bench/proto/bank/v1"
 )
 
@@ -55,12 +57,13 @@ type event struct {
 }
 
 // runGameDay implements "bench gameday". It keeps a fixed rate of contended trades while parts of the deployment fail,
-// and then audits every row. Both processes have all roles, and they and the three brokers have default settings.
+// and then audits every row. Both processes have all roles and default settings, and the three brokers have the
+// recommended ones.
 func runGameDay(ctx context.Context, args []string) error {
 	var o gameDayOptions
 	var p paths
 	f := flag.NewFlagSet("bench gameday", flag.ContinueOnError)
-	f.DurationVar(&o.Duration, "duration", 10*time.Minute, "duration of the load; each outage takes a tenth of it")
+	f.DurationVar(&o.Duration, "duration", 10*time.Minute, "duration of the load; PostgreSQL is down for a tenth of it")
 	f.IntVar(&o.Rate, "rate", 1000, "trades per second")
 	f.BoolVar(&o.Control, "control", false,
 		"run a negative control, whose callers repeat slow requests without their idempotency keys; the audit must fail")
@@ -87,7 +90,7 @@ func runGameDay(ctx context.Context, args []string) error {
 
 // gameDay starts the brokers and the platform, and plays the day. It has a result if the audit has run.
 func (r *runner) gameDay(ctx context.Context, o gameDayOptions) (_ *gameDayResult, err error) {
-	r.at, err = startKafka(ctx, 3, r.dir, r.logger)
+	r.at, err = startKafka(ctx, 3, apachekafka.RecommendedTiming(), r.dir, r.logger)
 	if err != nil {
 		return nil, err
 	}
@@ -160,7 +163,7 @@ func (d *deployment) play(ctx context.Context, o gameDayOptions) (*gameDayResult
 	return result, nil
 }
 
-// checkServed fails if more than a twentieth of the requests have failed, which corresponds to half of one outage. A
+// checkServed fails if more than a twentieth of the requests have failed, which is half of the longest outage. A
 // platform that refused everything would otherwise pass the audit.
 func checkServed(failed, requests int) error {
 	if 20*failed > requests {
@@ -172,16 +175,19 @@ func checkServed(failed, requests int) error {
 // disrupt causes the events, one at a time, and returns when the day is over. A quiet period follows each event, even if
 // that extends the day on a slow machine.
 func (d *deployment) disrupt(ctx context.Context, began time.Time, duration time.Duration) (events []event, err error) {
-	tenth := duration / 10
+	percent := duration / 100
+	outage := max(5*percent, 15*time.Second) // the machine must not return before it has been replaced
 	for _, e := range []struct {
 		name string
 		at   time.Duration
 		run  func() error
 	}{
-		{"processor killed", tenth, func() error { return d.killProcessor(ctx) }},
-		{"broker killed", 5 * tenth / 2, func() error { return d.killBroker(ctx, tenth) }},
-		{"PostgreSQL stopped", 5 * tenth, func() error { return d.stopPostgres(ctx, tenth) }},
-		{"new release", 8 * tenth, func() error { return d.rollOut(ctx) }},
+		{"processor killed", 5 * percent, func() error { return d.killProcessor(ctx) }},
+		{"leader killed", 18 * percent, func() error { return d.killBroker(ctx, true, outage) }},
+		{"follower killed", 34 * percent, func() error { return d.killBroker(ctx, false, outage) }},
+		{"host frozen", 50 * percent, func() error { return d.freezeHost(ctx, outage) }},
+		{"PostgreSQL stopped", 65 * percent, func() error { return d.stopPostgres(ctx, 10*percent) }},
+		{"new release", 86 * percent, func() error { return d.rollOut(ctx) }},
 	} {
 		sleep(ctx, time.Until(began.Add(e.at)))
 		if err := ctx.Err(); err != nil {
@@ -193,7 +199,7 @@ func (d *deployment) disrupt(ctx context.Context, began time.Time, duration time
 			return nil, fmt.Errorf("%s: %w", e.name, err)
 		}
 		events = append(events, event{e.name, from, time.Since(began).Seconds()})
-		sleep(ctx, tenth/2)
+		sleep(ctx, 5*percent)
 	}
 	sleep(ctx, time.Until(began.Add(duration)))
 	return events, nil
@@ -224,8 +230,25 @@ func (d *deployment) killProcessor(ctx context.Context) error {
 	return d.replace(ctx, active, (*child).kill)
 }
 
-// killBroker kills the broker that hurts most, which is the leader of the journal, and restarts it after an outage.
-func (d *deployment) killBroker(ctx context.Context, outage time.Duration) error {
+// freezeHost freezes the process of the active processor, which to all others looks like the loss of its host. A new
+// process replaces it after an outage.
+func (d *deployment) freezeHost(ctx context.Context, outage time.Duration) error {
+	active, err := d.active()
+	if err != nil {
+		return err
+	}
+	return d.replace(ctx, active, func(c *child) error {
+		if err := c.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
+			return err
+		}
+		sleep(ctx, outage)
+		return c.kill()
+	})
+}
+
+// killBroker kills the leader of the journal or one of its followers, and restarts it after an outage. It spares the
+// active controller if it has a choice.
+func (d *deployment) killBroker(ctx context.Context, leader bool, outage time.Duration) error {
 	client, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(d.at.bootstrap, ",")...))
 	if err != nil {
 		return err
@@ -240,20 +263,23 @@ func (d *deployment) killBroker(ctx context.Context, outage time.Duration) error
 	if len(metadata.Topics) != 1 || len(metadata.Topics[0].Partitions) != 1 || metadata.Topics[0].Partitions[0].Leader < 1 {
 		return fmt.Errorf("the journal should have one partition with a leader, but has %+v", metadata.Topics)
 	}
-	leader := int(metadata.Topics[0].Partitions[0].Leader) - 1 // the ids of brokers start at 1
-	// Losing the group's coordinator as well can add a takeover to the outage.
-	find := kmsg.NewPtrFindCoordinatorRequest()
-	find.CoordinatorKey = d.cfg.platform().Names().ProcessGroup()
-	coordinator, err := find.RequestWith(ctx, client)
+	controller, err := d.at.cluster.ActiveController(ctx)
 	if err != nil {
 		return err
 	}
-	logf("broker %d leads the journal, and broker %d coordinates the processors", leader+1, coordinator.NodeID)
-	if err := d.at.cluster.KillBroker(leader); err != nil {
+	victim := int(metadata.Topics[0].Partitions[0].Leader) - 1 // the ids of brokers start at 1
+	if !leader {
+		next, last := (victim+1)%3, (victim+2)%3
+		victim = choose(next == controller, last, next)
+	}
+	if victim == controller {
+		logf("that broker is also the active controller, so its replacement takes longer")
+	}
+	if err := d.at.cluster.KillBroker(victim); err != nil {
 		return err
 	}
 	sleep(ctx, outage)
-	return d.at.cluster.StartBroker(ctx, leader)
+	return d.at.cluster.StartBroker(ctx, victim)
 }
 
 func (d *deployment) stopPostgres(ctx context.Context, outage time.Duration) error {

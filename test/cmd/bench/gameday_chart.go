@@ -63,7 +63,8 @@ func (g *gameDayResult) chart() []byte {
 		s.text(x(float64(at)), bottom+19, 13, colorDim, centered, fmt.Sprintf("%d:%02d", at/60, at%60))
 	}
 	s.text(margin, height-15, 13, colorDim, "", fmt.Sprintf(
-		"Two processes, three Kafka brokers, PostgreSQL and the callers share %d cores. Default settings. Commit %s.", g.CPUs, g.Commit))
+		"Two processes, three Kafka brokers with the recommended settings, PostgreSQL and the callers share %d cores. Commit %s.",
+		g.CPUs, g.Commit))
 	return s.finish()
 }
 

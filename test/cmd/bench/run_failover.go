@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
 )
 
 // failover measures how long callers wait when the active processor is stopped, when it is killed, and when its successor
@@ -17,7 +19,7 @@ import (
 func (r *runner) failover(ctx context.Context) (err error) {
 	if r.at.kind == brokerKafka {
 		r = new(*r) // the other workloads keep their broker
-		r.at, err = startKafka(ctx, 3, filepath.Join(r.dir, wlFailover), r.logger)
+		r.at, err = startKafka(ctx, 3, apachekafka.DefaultTiming(), filepath.Join(r.dir, wlFailover), r.logger)
 		if err != nil {
 			return err
 		}

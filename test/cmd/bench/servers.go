@@ -50,15 +50,10 @@ type broker struct {
 	cluster *apachekafka.Cluster
 }
 
-func startKafka(ctx context.Context, brokers int, dir string, logger *slog.Logger) (*broker, error) {
-	// These are Kafka's defaults. With those of the test harness, a cluster would recover sooner from a fault.
-	properties := map[string]string{"broker.heartbeat.interval.ms": "2000", "broker.session.timeout.ms": "9000"}
-	if brokers > 1 { // no fault is measured on a single broker, where this would only delay each start
-		properties["group.initial.rebalance.delay.ms"] = "3000"
-	}
+func startKafka(ctx context.Context, brokers int, timing map[string]string, dir string, logger *slog.Logger) (*broker, error) {
 	k, err := apachekafka.Start(ctx, apachekafka.Config{
 		DataDir: filepath.Join(dir, brokerKafka), Brokers: brokers, HeapMB: 1024, Optimize: true, Logger: logger,
-		Properties: properties,
+		Properties: timing,
 	})
 	if err != nil {
 		return nil, err
@@ -72,7 +67,9 @@ func startKafka(ctx context.Context, brokers int, dir string, logger *slog.Logge
 
 func startBroker(ctx context.Context, kind, dir string, logger *slog.Logger) (*broker, error) {
 	if kind == brokerKafka {
-		return startKafka(ctx, 1, dir, logger)
+		timing := apachekafka.DefaultTiming()
+		timing["group.initial.rebalance.delay.ms"] = "0" // no fault is measured here, so it would only delay each start
+		return startKafka(ctx, 1, timing, dir, logger)
 	}
 	var ready brokerReady
 	c, err := startChild("broker", brokerConfig{DataDir: filepath.Join(dir, brokerEmbedded)}, &ready)
