@@ -99,7 +99,7 @@ func TestCodeBlocksMatchRepository(t *testing.T) {
 	if ofPlatformFile([]string{"edge:", "  https: 1"}) == nil || ofPlatformFile([]string{"concerns: [{name: other}]"}) != nil {
 		t.Error("ofPlatformFile misjudges a known fragment")
 	}
-	if ofProtoFile(t, []string{"string a = 2 [(rkcy.v1.field).secret = true];"}) == nil ||
+	if ofProtoFile(t, []string{"string a = 2 [(rkcy.v1.field).hidden = true];"}) == nil ||
 		ofProtoFile(t, []string{"string a = 2;"}) != nil {
 		t.Error("ofProtoFile misjudges a known fragment")
 	}

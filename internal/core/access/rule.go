@@ -59,6 +59,8 @@ type Rule struct {
 	keyColumns int
 	// sensitive is true if an instance can hold a sensitive field.
 	sensitive bool
+	// secret is true if an instance has a field that is never revealed.
+	secret bool
 	// newInstance returns an empty instance. It is nil in a Rule that has no Concern definition.
 	newInstance func() proto.Message
 }
@@ -91,6 +93,7 @@ func newRule(def rkcyimpl.Concern, members *Memberships) (*Rule, error) {
 	r.predicate, r.newInstance = def.Level, def.New
 	r.keyColumns = len(columnsOf(keyOf(message)))
 	r.sensitive = CanBeSensitive(message)
+	r.secret = HasSecret(message)
 	if members == nil || r.Tenant == nil {
 		return r, nil
 	}

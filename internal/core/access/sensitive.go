@@ -38,6 +38,14 @@ func Masks(ctx context.Context) bool {
 	return !CallerFrom(ctx).EndUser && !Reveals(ctx)
 }
 
+// HasSecret reports whether a message of type d has a secret field at any depth. It is then never revealed.
+func HasSecret(d protoreflect.MessageDescriptor) bool { return protowalk.HasField(d, sensitive.Secret) }
+
+// Masks is like the function Masks for the rule's instances, which stay masked in spite of a reveal if they have a secret.
+func (r *Rule) Masks(ctx context.Context) bool {
+	return Masks(ctx) || r.secret && !CallerFrom(ctx).EndUser
+}
+
 // CanBeSensitive reports whether a message of type d can hold a sensitive field, also within an Any.
 func CanBeSensitive(d protoreflect.MessageDescriptor) bool {
 	return protowalk.HasField(d, func(fd protoreflect.FieldDescriptor) bool { return sensitive.Field(fd) || protowalk.IsAny(fd) })

@@ -57,8 +57,8 @@ func exempt(turn *budget.Turn, resolve access.Resolver) access.Resolver {
 
 // maskSensitive masks the sensitive fields of a result's instance, if the client in ctx gets them masked.
 func (s *Service) maskSensitive(ctx context.Context, concern string, r *edgev1.ReadResult) {
-	if r.GetInstance() != nil && access.Masks(ctx) {
-		r.Instance.Value = s.cfg.Rules.Concern(concern).MaskStored(r.GetInstance().GetValue())
+	if rule := s.cfg.Rules.Concern(concern); r.GetInstance() != nil && rule.Masks(ctx) {
+		r.Instance.Value = rule.MaskStored(r.GetInstance().GetValue())
 	}
 }
 

@@ -124,7 +124,10 @@ func (s *TransactionService) serve(
 	case adminv1.TransactionStatus_STATE_COMMITTED:
 		out.Response, out.Version = logreader.Typed(s.Platform.Types.ResultName(logreader.CallOf(response)), response.GetValue()),
 			response.GetVersion()
-		if out.GetResponse() != nil && !s.Platform.Types.For(ctx).revealed && !isCallersOwn(ctx, response) {
+		result := s.Platform.Types.result(logreader.CallOf(response))
+		revealable := result != nil && !access.HasSecret(result.ProtoReflect().Descriptor())
+		shown := revealable && (s.Platform.Types.For(ctx).revealed || isCallersOwn(ctx, response))
+		if out.GetResponse() != nil && !shown {
 			out.Response, _ = access.MaskSensitive(out.GetResponse()).(*anypb.Any)
 		}
 	case adminv1.TransactionStatus_STATE_RUNNING, adminv1.TransactionStatus_STATE_DELAYED,

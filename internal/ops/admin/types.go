@@ -59,6 +59,21 @@ func (t Types) For(ctx context.Context) Types {
 	return t
 }
 
+// reveals reports whether the sensitive fields of m are shown.
+func (t Types) reveals(m proto.Message) bool {
+	return t.revealed && !access.HasSecret(m.ProtoReflect().Descriptor())
+}
+
+// hasSecret reports whether any Concern has a secret field, which bytes of an unknown type may then hold.
+func (t Types) hasSecret() bool {
+	for _, m := range t.Concerns {
+		if access.HasSecret(m.Instance().ProtoReflect().Descriptor()) {
+			return true
+		}
+	}
+	return false
+}
+
 // payload returns an empty payload for a step, or nil if its command or function is unknown.
 func (t Types) payload(s *rkcyv1.Step) proto.Message {
 	if f := t.Functions.Find(s.GetFunction()); f != nil {
@@ -151,7 +166,7 @@ func (x expander) bytes(value []byte, to proto.Message) any {
 	}
 	if err := proto.Unmarshal(value, to); err != nil {
 		shown := raw(value)
-		if !x.types.revealed && sensitive.Has(to.ProtoReflect().Descriptor()) {
+		if !x.types.reveals(to) && sensitive.Has(to.ProtoReflect().Descriptor()) {
 			shown = sensitive.MaskText
 		}
 		return map[string]any{"undecodable": shown, "error": fmt.Sprintf("not a %s: %v", to.ProtoReflect().Descriptor().FullName(), err)}
@@ -173,7 +188,7 @@ func (x expander) bytes(value []byte, to proto.Message) any {
 // untyped formats bytes of unknown type, such as a result whose step is unknown, or a damaged record.
 // They may hold sensitive fields, so they are masked unless there are no Types at all.
 func (x expander) untyped(value []byte) any {
-	if len(value) > 0 && len(x.types.Concerns) > 0 && !x.types.revealed {
+	if len(value) > 0 && len(x.types.Concerns) > 0 && (!x.types.revealed || x.types.hasSecret()) {
 		return sensitive.MaskText
 	}
 	return raw(value)
@@ -190,7 +205,7 @@ func raw(value []byte) any {
 // they are revealed.
 func (x expander) appMessage(m proto.Message) any {
 	show := sensitive.Masked
-	if x.types.revealed {
+	if x.types.reveals(m) {
 		show = sensitive.Revealed
 	}
 	out, err := show(m)

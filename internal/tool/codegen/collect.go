@@ -275,10 +275,12 @@ func (c *collector) nested(m *protogen.Message) {
 	}
 }
 
-// strayFields rejects field options in a message that is not a Concern.
+// strayFields rejects field options in a message that is not a Concern, except for secret, which a request or a result
+// needs too.
 func (c *collector) strayFields(m *protogen.Message) {
 	for _, f := range m.Fields {
-		if proto.HasExtension(f.Desc.Options(), rkcyv1.E_Field) {
+		onlySecret := proto.Equal(fieldOptions(f), &rkcyv1.FieldOptions{Secret: true})
+		if proto.HasExtension(f.Desc.Options(), rkcyv1.E_Field) && !onlySecret {
 			c.errorf(f.Desc, "option (rkcy.v1.field) is valid only in a Concern; "+
 				"mark the message with option (rkcy.v1.concern) = {}, or remove the field option")
 		}

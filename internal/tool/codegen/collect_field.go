@@ -81,6 +81,9 @@ func (c *collector) key(concern *concernModel, f *protogen.Field, options *rkcyv
 // options that it checks in sync with those that sensitive.Field checks.
 func (c *collector) rejectRedaction(f *protogen.Field) {
 	const reason = "keys and unique values appear in logs and tools, and cannot be redacted; remove "
+	if fieldOptions(f).GetSecret() {
+		c.errorf(f.Desc, reason+"the \"secret\" option")
+	}
 	if fieldOptions(f).GetSensitive() {
 		c.errorf(f.Desc, reason+"the \"sensitive\" option")
 	}

@@ -205,6 +205,7 @@ func (c *collector) configConcern(concern *concernModel) {
 			{"normalize", options.GetNormalize()},
 			{"refers_to", options.GetRefersTo() != ""},
 			{"sensitive", options.GetSensitive() && !options.GetKey()},
+			{"secret", options.GetSecret() && !options.GetKey()},
 		} {
 			if o.used {
 				c.errorf(f.Desc, "a config Concern has no table and takes no part in transactions; remove the %q option", o.name)

@@ -35,14 +35,20 @@ func Password(fd protoreflect.FieldDescriptor) bool {
 	return fd.Kind() == protoreflect.StringKind || fd.Kind() == protoreflect.BytesKind
 }
 
-// Field reports whether fd has the sensitive option or protobuf's debug_redact option, or is a [Password]. The values
+// Field reports whether fd has the option sensitive, secret or debug_redact, or is a [Password]. The values
 // of such fields are hidden from logs, traces and operators.
 func Field(fd protoreflect.FieldDescriptor) bool {
 	if options, ok := fd.Options().(*descriptorpb.FieldOptions); ok && options.GetDebugRedact() {
 		return true
 	}
 	own, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
-	return own.GetSensitive() || Password(fd)
+	return own.GetSensitive() || own.GetSecret() || Password(fd)
+}
+
+// Secret reports whether fd has the secret option. Nobody may reveal a message that contains such a field.
+func Secret(fd protoreflect.FieldDescriptor) bool {
+	own, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
+	return own.GetSecret()
 }
 
 // Masked converts m to a tree of values for encoding/json, with the field names of the .proto file.

@@ -945,6 +945,9 @@ type FieldOptions struct {
 	// subscriptions. A sensitive field cannot be the key or unique, because keys are shown everywhere.
 	// Protobuf's debug_redact option has the same effect.
 	Sensitive bool `protobuf:"varint,7,opt,name=sensitive,proto3" json:"sensitive,omitempty"`
+	// Like sensitive, but not even an admin can reveal the value, nor any other sensitive field of a message that
+	// contains it. Use it for the hash of a password. The value is still in the log, the table and the backups.
+	Secret bool `protobuf:"varint,10,opt,name=secret,proto3" json:"secret,omitempty"`
 	// On a unique field: treat values as equal if they differ only in case, in whitespace around or between
 	// words, or in Unicode normalization. The stored value is unchanged. Add it together with unique:
 	// a later release cannot change it.
@@ -1024,6 +1027,13 @@ func (x *FieldOptions) GetRefersTo() string {
 func (x *FieldOptions) GetSensitive() bool {
 	if x != nil {
 		return x.Sensitive
+	}
+	return false
+}
+
+func (x *FieldOptions) GetSecret() bool {
+	if x != nil {
+		return x.Secret
 	}
 	return false
 }
@@ -1564,14 +1574,16 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\n" +
 	"ForeignKey\x12\x16\n" +
 	"\x06column\x18\x01 \x03(\tR\x06column\x12\x18\n" +
-	"\aconcern\x18\x02 \x01(\tR\aconcern\"\xf5\x01\n" +
+	"\aconcern\x18\x02 \x01(\tR\aconcern\"\x8d\x02\n" +
 	"\fFieldOptions\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\bR\x03key\x12\x1b\n" +
 	"\tsql_index\x18\x02 \x01(\bR\bsqlIndex\x12\x1c\n" +
 	"\ttransient\x18\x03 \x01(\bR\ttransient\x12\x16\n" +
 	"\x06unique\x18\x04 \x01(\bR\x06unique\x12\x1b\n" +
 	"\trefers_to\x18\x05 \x01(\tR\brefersTo\x12\x1c\n" +
-	"\tsensitive\x18\a \x01(\bR\tsensitive\x12\x1c\n" +
+	"\tsensitive\x18\a \x01(\bR\tsensitive\x12\x16\n" +
+	"\x06secret\x18\n" +
+	" \x01(\bR\x06secret\x12\x1c\n" +
 	"\tnormalize\x18\b \x01(\bR\tnormalize\x12'\n" +
 	"\x06column\x18\t \x03(\v2\x0f.rkcy.v1.ColumnR\x06column\"E\n" +
 	"\x0fCommandsOptions\x12\x18\n" +

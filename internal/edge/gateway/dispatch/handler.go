@@ -137,7 +137,7 @@ func (c *Invoker) intercept(ctx context.Context, r *RequestCtx, in any, info *gr
 		next := end
 		end = func(ctx context.Context, in any) (any, error) { return i(ctx, in, info, next) }
 	}
-	if r.Target.masksFor(r.Client.Caller) && access.Masks(ctx) {
+	if r.Target.masksFor(r.Client.Caller) && (access.Masks(ctx) || access.HasSecret(r.Target.Output.Descriptor())) {
 		return callMasked(ctx, r.Target, in, end)
 	}
 	out, err := end(ctx, in)

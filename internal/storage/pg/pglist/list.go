@@ -19,6 +19,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
@@ -223,7 +224,8 @@ func Compile(t *pgtable.Table, in Request) (*Query, error) {
 	if err := q.parseOrder(in.OrderBy); err != nil {
 		return nil, err
 	}
-	if in.Masked {
+	// A filter on a secret would reveal it, one comparison at a time.
+	if in.Masked || access.HasSecret(t.Mapping.New().ProtoReflect().Descriptor()) && !in.Caller.EndUser {
 		if err := q.checkSensitive(); err != nil {
 			return nil, err
 		}

@@ -127,7 +127,8 @@ func (q *Query) checkPrivate(rule *access.Rule, nesting []protoreflect.FieldDesc
 // presence and the position of an instance, and in the page token.
 func (q *Query) checkSensitive() error {
 	refuse := func(clause, name string) error {
-		return txn.Errorf(errcode.PermissionDenied, "%s: %s is sensitive, so only an admin who reveals it can filter or sort by it",
+		return txn.Errorf(errcode.PermissionDenied,
+			"%s: %s is sensitive, so only an admin who reveals it can filter or sort by it, unless its message has a secret",
 			clause, name).With(errdetail.Field, clause)
 	}
 	for _, at := range q.filter.named {
