@@ -33,6 +33,17 @@ func (f *runFlags) develop(cfg *platformfile.Config, dir string) {
 	}
 }
 
+// developmentDir returns service.Host.DevelopmentDir.
+func (f *runFlags) developmentDir() string {
+	switch {
+	case f.devKey != "": // the child processes of an embedded run get only this flag
+		return filepath.Dir(f.devKey)
+	case f.embedded:
+		return f.dataDir
+	}
+	return ""
+}
+
 // issuer returns the issuer of the edge's development tokens, or nil outside development mode.
 func (f *runFlags) issuer(cfg platformfile.Config) (*devtoken.Issuer, error) {
 	if f.devKey == "" {

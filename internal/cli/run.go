@@ -287,7 +287,7 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 		node: node.Config{
 			Application: app, Platform: cfg, Roles: roles, Concerns: f.roles.concerns, Targets: f.roles.targets, Portal: f.portal.config(),
 			DevTokens: tokens, Cluster: gossip, Store: edgeStore, SessionTimeout: f.session, Logger: logger,
-			WarnUnauthenticated: f.waivers.unauthenticated,
+			WarnUnauthenticated: f.waivers.unauthenticated, DevelopmentDir: f.developmentDir(),
 		},
 	}
 	if f.runner == runnerProcess {

@@ -55,6 +55,8 @@ type Config struct {
 	// DevTokens, if set, issues the development tokens that the edge accepts. The platform file must then
 	// configure no authentication.
 	DevTokens *devtoken.Issuer
+	// DevelopmentDir is service.Host.DevelopmentDir.
+	DevelopmentDir string
 	// Cluster configures gossip and the tunnel.
 	Cluster peers.Config
 	// Store configures the edge's store.

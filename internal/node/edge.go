@@ -63,6 +63,7 @@ func (e *edgeRole) open() (err error) {
 	cfg.ObserveCall = app.ObserveCall
 	cfg.Clock, cfg.Logger, cfg.TracerProvider, cfg.MeterProvider = e.cfg.Now, e.cfg.Logger, e.cfg.TracerProvider, e.cfg.MeterProvider
 	cfg.Store = e.cfg.Store
+	cfg.DevelopmentDir = e.cfg.DevelopmentDir
 	cfg.Frontend = app.Frontend
 	cfg.Wrap = app.Wrap
 	cfg.Runner = serviceRunner{&e.runner, e.database}

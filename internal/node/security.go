@@ -80,6 +80,9 @@ func (s Security) Edge(e *platformv1.Edge) server.Config {
 		AllowedOrigins: e.GetAllowedOrigins(), TrustedProxies: e.GetTrustedProxies(),
 		DrainDelay: drainDelay(e),
 	}
+	for _, i := range e.GetAuth().GetIssuers() {
+		c.IssuerNames = append(c.IssuerNames, cmp.Or(i.GetName(), i.GetUrl()))
+	}
 	if s.dev != nil {
 		c.Authenticator = s.dev
 	}

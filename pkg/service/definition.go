@@ -25,6 +25,9 @@ type Definition struct {
 	OpenAPI []byte
 	// Routes lists ordinary HTTP handlers, such as webhooks, which the edge serves next to the methods.
 	Routes []Route
+	// Open, if set, is called once by each edge before it listens, and must neither block nor run transactions. Use it to
+	// read keys and to check settings: an error stops the process.
+	Open func(Host) (Opened, error)
 }
 
 // Route mounts an http.Handler on the HTTP address of an edge. The edge applies its limits on size, time and rate.
@@ -45,7 +48,7 @@ type Route struct {
 	// authenticate the request itself, because its transactions have no caller. It can run any number of them.
 	Public bool
 	// Password declares that the route's requests have a password. The edge then keeps them out of what it stores for an
-	// idempotency key, and charges the client's address for hashing it. See docs/guide/login.md.
+	// idempotency key, and charges the client's address for hashing it. See docs/design/outcomes.md.
 	Password bool
 	// MaxRequestBytes, if set, is the largest body of a request, which the handler then reads as it arrives. It must read
 	// all of it before it runs a transaction that writes. Default: 64 KiB for end users and on a Public route, and 1 MiB

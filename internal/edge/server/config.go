@@ -19,13 +19,17 @@ import (
 
 // Config configures a Server. Fields without a comment are documented in edge.Config.
 type Config struct {
-	// Config configures the gateway. The server sets its fields Server, Rules, TLS, GRPCOptions and ConfigureHTTP.
+	// Config configures the gateway. The server sets its fields Server, Rules, Tokens, TLS, GRPCOptions and ConfigureHTTP.
 	dispatch.Config
 	GRPCAddr  string
 	Keepalive KeepaliveConfig
 	Concerns  []rkcyimpl.Concern
 	TLSFiles  reload.TLSFiles
 	Store     store.Config
+	// DevelopmentDir is service.Host.DevelopmentDir.
+	DevelopmentDir string
+	// IssuerNames lists the issuers whose tokens the Authenticator accepts.
+	IssuerNames []string
 
 	// Cluster and Tunnel make the server run the gossip and the tunnel itself.
 	Cluster *ClusterConfig

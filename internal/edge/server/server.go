@@ -32,6 +32,8 @@ type Server struct {
 	store   *store.Store
 	started atomic.Bool
 	ready   chan struct{}
+	// background holds the Run functions of the services.
+	background []func(context.Context)
 
 	mu       sync.Mutex
 	httpAddr string
@@ -50,6 +52,10 @@ func New(cfg Config, services ...service.Definition) (*Server, error) {
 		cfg.Peers = peers.New(cfg.peers(), cfg.Logger)
 	}
 	s := &Server{cfg: cfg, ready: make(chan struct{})}
+	services, err = s.openServices(services)
+	if err != nil {
+		return nil, fmt.Errorf("edge: %w", err)
+	}
 	gatewayConfig, err := s.gatewayConfig()
 	if err != nil {
 		return nil, fmt.Errorf("edge: %w", err)
@@ -95,6 +101,7 @@ func (s *Server) Run(ctx context.Context) error {
 	s.mu.Lock()
 	s.httpAddr, s.grpcAddr = httpListener.Addr().String(), grpcListener.Addr().String()
 	s.mu.Unlock()
+	defer s.startBackground(ctx)()
 	close(s.ready)
 	s.cfg.Logger.InfoContext(ctx, "edge is ready", "http", s.HTTPAddr(), "grpc", s.GRPCAddr())
 	if err := s.gateway.Serve(ctx, httpListener, grpcListener); err != nil {

@@ -56,6 +56,7 @@ type Platform struct {
 	admin       *admin.Service
 	links       *devbroker.Links
 	tokens      *devtoken.Issuer
+	dir         string // service.Host.DevelopmentDir
 	faults      faults
 	unavailable atomic.Bool
 	memory      *memstore.Memory // nil if Config.DSN is set
@@ -86,7 +87,7 @@ func Start(t testing.TB, cfg Config) *Platform {
 		level = slog.LevelInfo
 	}
 	p := &Platform{
-		t: t, cfg: cfg, links: devbroker.NewLinks(), tokens: devtoken.New(), faults: faults{known: map[int]injected{}},
+		t: t, cfg: cfg, dir: t.TempDir(), links: devbroker.NewLinks(), tokens: devtoken.New(), faults: faults{known: map[int]injected{}},
 		logger: slog.New(slog.NewTextHandler(output{t}, &slog.HandlerOptions{Level: level})),
 	}
 	p.tokens.Open = !cfg.RequireCredentials

@@ -32,7 +32,7 @@ func (p *Platform) start(client string, roles node.Roles, app node.Application) 
 	cfg.Kafka.Extra = map[string]string{"client.id": client}
 	settings := node.Config{
 		Application: app, Platform: cfg, Roles: roles, StartTimeout: p.cfg.Timeout,
-		OpenTarget: p.openTarget, DevTokens: p.tokens, Logger: p.logger.With("node", client),
+		OpenTarget: p.openTarget, DevTokens: p.tokens, DevelopmentDir: p.dir, Logger: p.logger.With("node", client),
 	}.WithTestTimeouts()
 	// Only a node that the test can freeze or kill needs short timeouts, which a busy machine may exceed too.
 	if client != firstEdge {

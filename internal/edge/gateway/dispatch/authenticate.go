@@ -23,6 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -62,6 +63,9 @@ type Identity struct {
 	errorMapper rpcstatus.Mapper
 	// recheck is the interval at which the credentials of a stream or WebSocket are verified again.
 	recheck time.Duration
+	// own describes the tokens that the services issue, which expire by clock.
+	own   []service.Tokens
+	clock func() time.Time
 	// AdmitsAnonymous is true if a caller without credentials is an anonymous user instead of being rejected.
 	AdmitsAnonymous bool
 }
@@ -234,6 +238,7 @@ func (i *Identity) WhileValid(ctx context.Context) (_ context.Context, stop func
 		left = was.Expires.Sub(i.Now())
 	}
 	expiry := time.AfterFunc(left, func() { cancel(ErrCredentialsExpired) })
+	interval := i.recheckInterval(presented)
 	var recheck *time.Timer
 	recheck = time.AfterFunc(math.MaxInt64, func() {
 		is, err := i.Authenticate(ctx, presented)
@@ -241,12 +246,12 @@ func (i *Identity) WhileValid(ctx context.Context) (_ context.Context, stop func
 		case ctx.Err() != nil:
 		case txn.CodeOf(err) == errcode.Unavailable, // the authenticator cannot tell
 			err == nil && is.ID() == was.ID() && is.Role == was.Role && is.Tenant == was.Tenant:
-			recheck.Reset(i.recheck)
+			recheck.Reset(interval)
 		default:
 			cancel(ErrCredentialsChanged)
 		}
 	})
-	recheck.Reset(i.recheck) // the function uses the variable, so the timer must not start earlier
+	recheck.Reset(interval) // the function uses the variable, so the timer must not start earlier
 	return ctx, func() {
 		cancel(nil)
 		expiry.Stop()

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
@@ -38,6 +39,7 @@ type Config struct {
 	Frontend           http.Handler
 	Wrap               func(api http.Handler) http.Handler
 	Authenticator      Authenticator
+	Tokens             []service.Tokens
 	CheckCall          func(caller txn.Caller, method string) error
 	ObserveCall        func(caller txn.Caller, method string, code codes.Code, took time.Duration)
 	Interceptors       []grpc.UnaryServerInterceptor

@@ -60,7 +60,10 @@ func New(cfg Config) (_ *Calls, err error) {
 		Table: table, maxRequest: cfg.MaxRequestBytes, MaxResponse: responseRatio * cfg.memoryUnit(),
 		methods: c.Methods, logger: cfg.Logger,
 	}
-	c.Identity = &Identity{Authenticator: cfg.Authenticator, errorMapper: c.ErrorMapper, recheck: cfg.WebSocket.PingInterval}
+	c.Identity = &Identity{
+		Authenticator: cfg.Authenticator, errorMapper: c.ErrorMapper, recheck: cfg.WebSocket.PingInterval,
+		own: cfg.Tokens, clock: cfg.Clock,
+	}
 	c.Identity.AdmitsAnonymous = cfg.Rules.AdmitAnonymous()
 	c.subscriptions = newSubscriptions(table, cfg.SlowReader, c.ErrorMapper)
 	c.development = &development{on: cfg.Development() != nil, rules: cfg.Rules, methods: c.Methods, warnings: c.Warnings}

@@ -1,0 +1,49 @@
+package service
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+)
+
+// Host is what an edge gives to Definition.Open.
+type Host struct {
+	// Runner runs transactions, in any context and any number. They fail with errcode.Unavailable until the edge is ready.
+	Runner txn.Runner
+	// Logger is the edge's logger.
+	Logger *slog.Logger
+	// Now returns the platform's time, which a test can replace.
+	Now func() time.Time
+	// DevelopmentDir is empty in production. Under "run --embedded" or --dev-key, and in package platformtest, it is a
+	// directory for files that production would be given, such as keys. All edges share it, and git ignores it.
+	DevelopmentDir string
+}
+
+// Opened is the part of a service that belongs to one edge. All fields are optional.
+type Opened struct {
+	// Routes are served in addition to Definition.Routes.
+	Routes []Route
+	// Tokens makes the edge accept the service's own tokens.
+	Tokens *Tokens
+	// Run does the service's background work. The edge calls it once, ends ctx when it has finished its last request, and
+	// waits for it to return.
+	Run func(ctx context.Context)
+}
+
+// Tokens describes bearer tokens that the application issues itself. They identify end users, never staff, so the edge
+// must also have an authenticator, and the portal does not accept them.
+type Tokens struct {
+	// Issuer qualifies the names of the users: with the issuer "game", the subject "1001" is the user "game|1001". It must
+	// differ from the names of all other issuers, and must never change.
+	Issuer string
+	// Prefix is how each of these tokens begins. The edge passes all such tokens to Verify, and no others.
+	Prefix string
+	// Verify returns whom a token identifies, and when it expires by Host.Now. It returns errcode.Unauthenticated for a
+	// token that is not valid, and errcode.Unavailable if it cannot tell.
+	//
+	// It is called concurrently for each request, and every two seconds for each open stream or WebSocket, which ends
+	// once its token is no longer valid. It must therefore be cheap, and must not wait after ctx is done.
+	Verify func(ctx context.Context, token string) (subject string, expires time.Time, err error)
+}
