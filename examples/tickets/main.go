@@ -9,6 +9,7 @@ import (
 	"os"
 
 	pb "github.com/rocketcycle/rocketcycle/examples/tickets/proto/tickets/v1"
+	"github.com/rocketcycle/rocketcycle/pkg/accounts"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/embedded"
@@ -24,7 +25,7 @@ func main() { os.Exit(cli.Main(application())) }
 
 func application() platform.Application {
 	migrations, _ := fs.Sub(files, "db/migrations") // fails only for a malformed path
-	return platform.Application{
+	app := platform.Application{
 		Name:           "tickets",
 		Concerns:       []platform.Concern{pb.NewShow(nil), pb.NewSeat(Seat{Payments: &Provider{}})},
 		Services:       []platform.Service{pb.NewTicketsService(Service{})},
@@ -33,6 +34,14 @@ func application() platform.Application {
 		PlatformFile:   platformFile,
 		Embedded:       embedded.Servers{},
 	}
+	accounts.Add(&app, accounts.Config{Send: mailLink, LinkURL: "http://localhost:11370/account"})
+	return app
+}
+
+// mailLink stands in for a mail service, which would send m.Link to m.To.Email.
+func mailLink(ctx context.Context, m accounts.Mail) error {
+	slog.InfoContext(ctx, "link sent", "user", m.To.ID, "reset", m.Reset)
+	return nil
 }
 
 func mailTicket(ctx context.Context, c platform.Change[*pb.Seat]) error {

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/pkg/accounts/accountstest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
@@ -147,6 +148,8 @@ func TestReservedSeatLeavesLiveList(t *testing.T) {
 	defer c.Close()
 	tickets := pb.NewTicketsServiceClient(c)
 	createSeats(t, tickets)
+	carol := accountstest.SignUp(t, p, accountstest.Form{Name: "carol"})
+	asCarol := pb.NewTicketsServiceClient(p.Clients().As(carol.Token).GRPC())
 
 	reserved, done := false, errors.New("done")
 	err = watchSeats(ctx, c, func(seats []*pb.Seat) error {
@@ -157,7 +160,7 @@ func TestReservedSeatLeavesLiveList(t *testing.T) {
 		switch {
 		case !reserved && slices.Equal(ids, []string{"a2", "a1"}):
 			reserved = true
-			_, err := tickets.Reserve(ctx, &pb.ReserveRequest{ShowId: "hamlet", Count: 1})
+			_, err := asCarol.Reserve(ctx, &pb.ReserveRequest{ShowId: "hamlet", Count: 1})
 			return err
 		case reserved && slices.Equal(ids, []string{"a1"}):
 			return done

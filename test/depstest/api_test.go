@@ -30,7 +30,7 @@ func publicPackages(t *testing.T) (loaded []*types.Package) {
 	}
 	compiled := importer.ForCompiler(token.NewFileSet(), "gc", func(path string) (io.ReadCloser, error) { return os.Open(exports[path]) })
 	for _, p := range packages {
-		if !strings.HasPrefix(p.ImportPath, module+"pkg/") {
+		if !strings.HasPrefix(p.ImportPath, module+"pkg/") || strings.Contains(p.ImportPath, "/internal/") {
 			continue
 		}
 		imported, err := compiled.Import(p.ImportPath)

@@ -10,6 +10,7 @@ import (
 // layers. The directories of one layer are independent, except that flows are clients of the edge.
 var layers = [][]string{
 	{"cmd", "examples", "internal/testkit"},
+	{"pkg/accounts"},
 	{"pkg/platform/cli", "pkg/platform/embedded", "pkg/platform/platformtest"},
 	{"internal/tool"},
 	{"internal/cli"},
@@ -31,7 +32,7 @@ func place(name string) (directory string, layer int) {
 		name = "internal/edge"
 	case within(name, "pkg/storage/postgres"):
 		name = "internal/storage"
-	case within(name, "pkg") && !strings.HasPrefix(name, "pkg/platform/"):
+	case within(name, "pkg") && !within(name, "pkg/accounts") && !strings.HasPrefix(name, "pkg/platform/"):
 		name = "internal/core"
 	}
 	for layer, directories := range layers {
@@ -158,9 +159,11 @@ var rules = []struct {
 		violations: [][2]string{{"cmd/rkcy", librdkafka + "/v2/kafka"}, {"cmd/rkcy", "internal/processor"}},
 	},
 	{
-		name:       "examples import only public packages",
-		forbids:    func(p pkg, path string) bool { return within(p.name(), "examples") && within(path, "internal") },
-		violations: [][2]string{{"examples/rpg", "internal/tool/devpostgres"}},
+		name: "examples and accounts import only public packages",
+		forbids: func(p pkg, path string) bool {
+			return within(p.name(), "examples", "pkg/accounts") && within(path, "internal")
+		},
+		violations: [][2]string{{"examples/rpg", "internal/tool/devpostgres"}, {"pkg/accounts", "internal/core/budget"}},
 	},
 	{
 		name: "applications link no tool unless they ask for it, and generated code links no engine",

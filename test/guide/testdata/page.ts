@@ -3,7 +3,6 @@ import { CommittedError, EdgeClient, UnknownOutcomeError } from "@rocketcycle/cl
 import { useLiveList } from "@rocketcycle/client/react";
 import { startTransition, useOptimistic } from "react";
 import { Seat_State, SeatSchema, ShowSchema, TicketsService } from "./gen/tickets/v1/app_pb.js";
-import { LoginService } from "./gen/login/v1/login_pb.js";
 
 const heading = document.querySelector("h1")!;
 const message = document.querySelector("#message")!;
@@ -13,16 +12,6 @@ export async function connectInDevelopment(): Promise<EdgeClient> {
   const { token } = (await response.json()) as { token: string };
   const edge = new EdgeClient({ urls: [location.origin], token });
   return edge;
-}
-
-export async function logIn(name: string, password: string): Promise<EdgeClient> {
-  const anonymous = new EdgeClient({ urls: [location.origin] });
-  try {
-    const { token } = await anonymous.service(LoginService).logIn({ name, password });
-    return new EdgeClient({ urls: [location.origin], token });
-  } finally {
-    anonymous.close();
-  }
 }
 
 export async function reserve(edge: EdgeClient): Promise<void> {

@@ -1,0 +1,178 @@
+package accounts
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+	"unicode/utf8"
+
+	"github.com/trustelem/zxcvbn/frequency"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	pb "github.com/rocketcycle/rocketcycle/pkg/accounts/internal/proto/rkcy/accounts/v1"
+	"github.com/rocketcycle/rocketcycle/pkg/service"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+func TestProductionNeedsKeys(t *testing.T) {
+	t.Setenv(EnvKeyFile, "")
+	file, key := filepath.Join(t.TempDir(), "accounts.key"), strings.Repeat("k", minKeyLength)
+	for _, cfg := range []Config{{}, {KeyFile: file}} {
+		if _, err := cfg.open(service.Host{}); err == nil || !strings.Contains(err.Error(), "openssl rand") {
+			t.Errorf("%+v: %v", cfg, err)
+		}
+	}
+	t.Setenv(EnvKeyFile, file)
+	for text, valid := range map[string]bool{
+		"": false, "short\n": false, key + "\n# this is the key of last year's release\n": false, key + "\r\n\r\n" + key: true,
+	} {
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := (Config{}).open(service.Host{}); (err == nil) != valid || err != nil && strings.Contains(err.Error(), key) {
+			t.Errorf("%q: %v", text, err)
+		}
+	}
+}
+
+func TestKeysCanBeRotated(t *testing.T) {
+	tokensWith := func(keys ...[]byte) *accessTokens { return &accessTokens{keys: keys, now: time.Now} }
+	old, next := []byte("old"), []byte("next")
+	token, err := tokensWith(old, next).issue("ann", "1", time.Now().Add(time.Hour))
+	if err != nil || !strings.HasPrefix(token, accessPrefix()) {
+		t.Fatal(token, err)
+	}
+	if got, err := tokensWith(next, old).parse(token); err != nil || got.account != "ann" {
+		t.Errorf("after the keys have changed places: %v, %v", got, err)
+	}
+	if _, err := tokensWith(next).parse(token); txn.CodeOf(err) != errcode.Unauthenticated {
+		t.Errorf("after the old key has been removed: %v", err)
+	}
+}
+
+func TestCommonPasswordsAreRefused(t *testing.T) {
+	n := 0
+	for _, password := range frequency.FrequencyLists["passwords"] {
+		if utf8.RuneCountInString(password) < minPasswordLength {
+			continue
+		}
+		n++
+		if n%100 == 0 && checkNewPassword("password", password) == nil {
+			t.Errorf("%q is accepted", password)
+		}
+	}
+	if n < 3000 {
+		t.Errorf("the list has only %d passwords that are long enough", n)
+	}
+}
+
+func TestHashNamesItsParameters(t *testing.T) {
+	want := fmt.Sprintf("$argon2id$v=19$m=%d,t=%d,p=1$", argonMemoryKiB, argonPasses)
+	if hash := hashPassword("a"); !strings.HasPrefix(hash, want) || hash == hashPassword("a") || passwordMatches("", "") {
+		t.Errorf("the hash is %s", hash)
+	}
+}
+
+func TestFloodDelaysOtherLanesLittle(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const took = 40 * time.Millisecond
+		q := newHashQueue(2)
+		run := func(l lane) (time.Duration, error) {
+			began := time.Now()
+			err := q.run(t.Context(), l, func() error { return nil }, func() { time.Sleep(took) })
+			return time.Since(began), err
+		}
+		var flood sync.WaitGroup
+		began := time.Now()
+		for range 2 * crowded {
+			flood.Go(func() { _, _ = run(lane{address: "attacker"}) })
+		}
+		synctest.Wait()
+		if wait, err := run(lane{address: "user"}); err != nil || wait > 4*took {
+			t.Errorf("during a flood from one address: %v, %v", wait, err)
+		}
+		flood.Wait()
+		if total := time.Since(began); total < 2*crowded*took || total > 3*crowded*took {
+			t.Errorf("%d hashes, and as many rests, have taken %v", crowded, total)
+		}
+		for n := range 2 * full {
+			flood.Go(func() { _, _ = run(lane{address: fmt.Sprint(n)}) })
+		}
+		synctest.Wait()
+		if wait, err := run(lane{address: "user", known: true}); err != nil || wait > 6*took {
+			t.Errorf("a known device during a flood from many addresses: %v, %v", wait, err)
+		}
+		flood.Wait()
+		time.Sleep(took)
+		if q.waiting != 0 || len(q.lanes) != 0 {
+			t.Errorf("%d requests and %d lanes are left", q.waiting, len(q.lanes))
+		}
+	})
+}
+
+// pageRunner answers every read with one page, unless that is nil.
+type pageRunner struct {
+	mu   sync.Mutex
+	page *pb.RevocationPage
+}
+
+func (r *pageRunner) set(page *pb.RevocationPage) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.page = page
+}
+
+func (r *pageRunner) Run(context.Context, txn.Step) (*txn.Result, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.page == nil {
+		return nil, txn.Errorf(errcode.Unavailable, "no processor")
+	}
+	value, err := proto.Marshal(r.page)
+	return &txn.Result{Value: value}, err
+}
+
+func TestEdgeThatCannotLearnOfRevocations(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		runner := &pageRunner{}
+		r := newRevocations(service.Host{Runner: runner, Now: time.Now, Logger: slog.New(slog.DiscardHandler)})
+		go r.follow(t.Context())
+		want := func(when, login string, code errcode.Code) {
+			t.Helper()
+			if err := r.check(t.Context(), login); txn.CodeOf(err) != code {
+				t.Errorf("%s, login %s: %v", when, login, err)
+			}
+		}
+		want("before the first poll", "valid", errcode.Unavailable)
+		runner.set(&pb.RevocationPage{Entries: []*pb.Revocation{{Login: "ended", Expires: timestamppb.New(time.Now().Add(time.Hour))}}})
+		want("after it", "valid", 0)
+		runner.set(nil)
+		time.Sleep(5 * time.Minute)
+		want("during an outage", "valid", 0)
+		want("during an outage", "ended", errcode.Unauthenticated)
+		time.Sleep(time.Hour)
+		want("after its tokens have expired", "ended", 0)
+	})
+}
+
+func TestRefreshTokensAreRandom(t *testing.T) {
+	seen := map[string]bool{}
+	for range 100 {
+		token := newRefreshToken()
+		for _, secret := range []string{token.family, token.secret} {
+			if bits := 5 * len(secret); bits < 128 || seen[secret] { // it is in base32
+				t.Fatalf("%q is too short, or has been generated before", secret)
+			}
+			seen[secret] = true
+		}
+	}
+}
