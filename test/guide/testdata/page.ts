@@ -1,8 +1,11 @@
 // The TypeScript examples of the first guides. tools/typescript.sh has them type-checked with the client's tests.
 import { CommittedError, EdgeClient, UnknownOutcomeError } from "@rocketcycle/client";
+import { Seat_State, SeatSchema, TicketsService } from "./gen/tickets/v1/app_pb.js";
+
+// These are apart from the imports above, which a guide quotes.
 import { useLiveList } from "@rocketcycle/client/react";
 import { startTransition, useOptimistic } from "react";
-import { Seat_State, SeatSchema, ShowSchema, TicketsService } from "./gen/tickets/v1/app_pb.js";
+import { ShowSchema } from "./gen/tickets/v1/app_pb.js";
 
 const heading = document.querySelector("h1")!;
 const message = document.querySelector("#message")!;
