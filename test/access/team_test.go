@@ -112,7 +112,9 @@ func TestEdgeWithoutItsMembershipsIsRefused(t *testing.T) {
 // The outsider is the only one whose token claims that tenant.
 func startTeam(t *testing.T, cfg platformtest.Config) *world {
 	t.Helper()
-	cfg.Application = teamApplication()
+	app := teamApplication()
+	app.Interceptors = cfg.Application.Interceptors
+	cfg.Application = app
 	w := start(t, cfg, "mallory")
 	for i, c := range []*caller{&w.other, &w.outsider, &w.owner} {
 		c.Tenant = map[string]string{"mallory": "acme"}[c.Name]

@@ -47,8 +47,9 @@ func (q *query) audience(payer *Watcher) *txnstate.Audience {
 
 // regroup moves the watchers that may not have the result of a run to other queries.
 func (q *query) regroup(at start, reads *rkcyv1.ReadSet) {
-	// Without a read set, the edge has refused the request, perhaps for the length of its caller's name.
-	if q.key.personal || reads == nil || reads.GetCaller() {
+	refused := reads == nil                                         // by the edge, perhaps for the length of its caller's name
+	unchecked := q.step.Function == "" && len(reads.GetRoles()) > 0 // the run has had no sharers; see audience
+	if q.key.personal || reads.GetCaller() || refused || unchecked {
 		q.makePersonal(at.caller)
 		return
 	}
@@ -67,7 +68,7 @@ func (q *query) regroup(at start, reads *rkcyv1.ReadSet) {
 			}
 		case known:
 			key.roles = roles
-		case q.step.Function != "" && !at.audience.Invited(w.caller):
+		case !at.audience.Invited(w.caller):
 			key.overflow++
 		default: // no run of another caller would read its roles
 			key = personalKey(key.call, w.caller)
