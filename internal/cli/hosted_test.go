@@ -209,7 +209,7 @@ func TestHostedKafka(t *testing.T) {
 	h.check(hasPlayer())
 
 	t.Log("recover")
-	h.want(t, 0, nil, "log", "recover", "--yes", "--reason", "test")
+	h.want(t, 0, nil, "log", "recover", "--yes", "--accept-loss", "--reason", "test")
 	h.want(t, 0, []string{"version 1", "2 partitions"}, "platform", "show")
 	wantSegments("1073741824 604800000")
 	n, stop = h.node(t, node.AllRoles())

@@ -26,6 +26,7 @@ type recoverFlags struct {
 	servers                       serverFlags
 	clone, yes, dryRun, asJSON    bool
 	discardPending, undoErasures  bool
+	acceptLoss                    bool
 	backup, until, reason, settle string
 }
 
@@ -42,7 +43,8 @@ from the database, or to move to another cluster. All of the platform's processe
 The command shows what will be lost, and asks you to confirm by typing the platform's name. It
 then deletes the platform's topics and consumer groups, except for the config topic and the
 offsets of sources, publishes the platform file as version 1, and binds the database to the new
-log. If it is interrupted, run it again.
+log. If it is interrupted, run it again. If the old log still has data that the database lacks,
+the command refuses unless you pass --accept-loss, or a time with --until.
 
 The audit log and the pauses are kept, and schedules continue from the database's position.
 Sources start paused. What the command must leave to you, such as an erasure to repeat, is an
@@ -68,6 +70,7 @@ sources and change handlers start paused.`,
 	cmd.Flags().BoolVar(&f.clone, "clone", false, "accept a backup or a copy of the database of another platform or environment")
 	cmd.Flags().BoolVar(&f.discardPending, "discard-pending", false,
 		"drop the delayed transactions, scheduled calls and running sagas in the database instead of resuming them")
+	cmd.Flags().BoolVar(&f.acceptLoss, "accept-loss", false, "delete the old log even if it has data that the database lacks")
 	cmd.Flags().BoolVar(&f.undoErasures, "undo-erasures", false,
 		"accept a database or backup from before an erasure, which you must then repeat")
 	cmd.Flags().StringVar(&f.settle, "settle", "",
@@ -89,7 +92,7 @@ func (f *recoverFlags) run(cmd *cobra.Command, app node.Application) (err error)
 	}
 	c := recovery.Config{
 		ConfigConcerns: configDefinitions(app), Targets: map[string]*pg.Target{}, Clone: f.clone, Replay: cmd.Flags().Changed("until"),
-		DiscardPending: f.discardPending, UndoErasures: f.undoErasures || f.dryRun,
+		DiscardPending: f.discardPending, UndoErasures: f.undoErasures || f.dryRun, AcceptLoss: f.acceptLoss || f.dryRun,
 		Migrations: app.Migrations, Progress: progressOf(cmd), Author: author(), Reason: f.reason,
 	}
 	if c.Replay && f.until != "now" {
@@ -115,7 +118,7 @@ func (f *recoverFlags) run(cmd *cobra.Command, app node.Application) (err error)
 
 // runSettle settles an obligation. Unlike a recovery, it works while the platform is running.
 func (f *recoverFlags) runSettle(cmd *cobra.Command, app node.Application) error {
-	for _, name := range []string{"backup", "until", "clone", "discard-pending", "undo-erasures", "dry-run", "json"} {
+	for _, name := range []string{"backup", "until", "clone", "discard-pending", "accept-loss", "undo-erasures", "dry-run", "json"} {
 		if cmd.Flags().Changed(name) {
 			return usagef("--settle cannot be combined with --%s", name)
 		}
@@ -162,6 +165,9 @@ func (f *recoverFlags) perform(cmd *cobra.Command, app node.Application, c recov
 		return err
 	}
 	last := "dry run: nothing was changed"
+	if plan.NeedsConsent && !f.acceptLoss {
+		last += "; the recovery requires --accept-loss"
+	}
 	if !f.dryRun {
 		if !f.yes {
 			if err := confirm(cmd, cfg.GetName()); err != nil {

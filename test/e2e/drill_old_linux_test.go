@@ -250,7 +250,7 @@ func TestDrillOldDeployment(t *testing.T) {
 		}
 		return nil
 	})
-	d.command("log", "recover", "--yes", "--backup", backup)
+	d.command("log", "recover", "--yes", "--accept-loss", "--backup", backup)
 	d.active = d.start()
 	d.awaitSettled(d.active)
 	d.wantWithin(processContainer, "a start after the recovery", d.active.footprint())

@@ -56,7 +56,7 @@ func TestDrillCheckoutsRunAgain(t *testing.T) {
 	s.broker.Close()
 	s.startBroker("")
 	s.dsn = beforeCheckouts
-	s.command("log", "recover", "--yes").want(t, 0)
+	s.command("log", "recover", "--yes", "--accept-loss").want(t, 0)
 	s.partners.Decide(true) // its webhook is lost
 	if err := s.provider.Refund(t.Context(), keys["refunded"], orders["refunded"].GetId()); err != nil {
 		t.Fatal(err)

@@ -152,9 +152,10 @@ func (s *system) offlineCommand(args ...string) (r result, took time.Duration) {
 }
 
 // tryRecover runs "log recover" as an offlineCommand, and adds the duration of a recovery to s.remedyTime.
+// It accepts any loss, because each drill checks what remains.
 func (s *system) tryRecover(args ...string) result {
 	s.t.Helper()
-	r, took := s.offlineCommand(append([]string{"log", "recover"}, args...)...)
+	r, took := s.offlineCommand(append([]string{"log", "recover", "--accept-loss"}, args...)...)
 	if r.code == 0 && !slices.Contains(args, "--dry-run") {
 		s.remedyTime += took
 	}
@@ -261,6 +262,8 @@ func TestDrillRecoverListsLostTransactions(t *testing.T) {
 
 	d.dsn = backup
 	d.runRecover("--dry-run").want(t, 0, "acknowledged changes", "nothing was changed")
+	d.command("log", "recover", "--dry-run").want(t, 0, "requires --accept-loss")
+	d.command("log", "recover", "--yes").want(t, exitRefused, "acknowledged changes", "--until now", "--accept-loss")
 	var got struct {
 		Transactions []string `json:"transactions"`
 	}
@@ -361,7 +364,7 @@ func TestDrillRecoverInterrupted(t *testing.T) {
 	d.ledger.during(p, p.kill)
 	d.runRecover("--dry-run")
 	d.execute("ALTER TABLE rkcy_position ADD CONSTRAINT interrupt CHECK (cut_number > 0)")
-	if r := d.command("log", "recover", "--yes"); r.code == 0 || !strings.Contains(r.stderr, "run again") {
+	if r := d.command("log", "recover", "--yes", "--accept-loss"); r.code == 0 || !strings.Contains(r.stderr, "run again") {
 		t.Fatalf("recover has exit code %d, want a failure in its last step:\n%s%s", r.code, r.stdout, r.stderr)
 	}
 	d.execute("ALTER TABLE rkcy_position DROP CONSTRAINT interrupt")

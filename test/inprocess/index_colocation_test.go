@@ -209,7 +209,7 @@ func TestTransactionWithinARealmStaysOnOneWorker(t *testing.T) {
 	// A new log may have other partition keys.
 	app.Concerns[0].PartitionKey = 0
 	w.file.WithoutPartitionKey = append(w.file.WithoutPartitionKey, "realm")
-	w.command(app, "log", "recover", "--yes")
+	w.command(app, "log", "recover", "--yes", "--accept-loss")
 	p = w.start(app, node.AllRoles())
 	checkRetries()
 	_, err := txn.Do(t.Context(), p, txn.Invoke[*realm.Purse](openPurse(), &realm.Purse{Id: "2", Owner: "ann"}))

@@ -356,7 +356,9 @@ func TestRecoveryRebuildsClosedIndex(t *testing.T) {
 	newer, older := depotApplication("INSERT INTO shipment VALUES (1, 1, 'ann'), (1, 2, 'ann')"), depotApplication()
 	older.Concerns[0].Indexes, older.Migrations = nil, newer.Migrations
 	w := newDepot(t, newer)
-	replaceLog := func(app platform.Application) { w.command(app, "log", "recover", "--yes", "--reason", "test") }
+	replaceLog := func(app platform.Application) {
+		w.command(app, "log", "recover", "--yes", "--accept-loss", "--reason", "test")
+	}
 	w.start(newer, node.AllRoles()).stop()
 	for i, customer := range []string{"bob", "eve"} {
 		if i > 0 {

@@ -211,7 +211,7 @@ func TestRecoveryKeepsCompleteIndexes(t *testing.T) {
 	pages := "SELECT md5(string_agg(xmin::text, ' ' ORDER BY value)) FROM " + priceIndex(1)
 	before, began := queryValue[string](v.depot, pages), time.Now()
 	v.indexed.Store(0)
-	if out, err := v.output(v.app(), "log", "recover", "--yes"); err != nil || strings.Contains(out, "rebuild") {
+	if out, err := v.output(v.app(), "log", "recover", "--yes", "--accept-loss"); err != nil || strings.Contains(out, "rebuild") {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	recovered := time.Now()
@@ -258,7 +258,7 @@ func TestVerifyComparesIndexesAndReferences(t *testing.T) {
 	v.close()
 	v.model["seat"] = item{title: "seat", show: "show"}
 	v.exec("SET session_replication_role = replica; " + insertSQL(v.model))
-	v.command(v.app(), "log", "recover", "--yes") // the new log cannot tell that the row is wrong
+	v.command(v.app(), "log", "recover", "--yes", "--accept-loss") // the new log cannot tell that the row is wrong
 	v.open()
 	out, err := v.output(v.app(), "db", "verify")
 	if err == nil || !strings.Contains(out, `references from ticket to ticket in main: rows without a parent: 1, including ["seat"]`) {

@@ -80,7 +80,7 @@ func TestIndexesSurviveRestoreAndRecovery(t *testing.T) {
 	w.command(app, "db", "backup", t.TempDir()) // waits until the database has every transaction
 	p.stop()
 
-	w.command(app, "log", "recover", "--yes")
+	w.command(app, "log", "recover", "--yes", "--accept-loss")
 	p = w.start(app, node.AllRoles())
 	wantList(t, p, "bob", 2, 5)
 	create(6, "ann")

@@ -214,7 +214,7 @@ func (o *shift) recoverFromDatabase() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.close()
-	o.command(o.app(), "log", "recover", "--yes")
+	o.command(o.app(), "log", "recover", "--yes", "--accept-loss")
 	o.log++
 	o.open()
 	return nil
@@ -237,7 +237,7 @@ func (o *shift) recoverTo(replay bool) error {
 	for number := m.migrations + 1; number <= len(o.migrations); number++ { // the program has them, so they run again
 		maps.Copy(o.model, showOf(number))
 	}
-	args := []string{"log", "recover", "--yes", "--backup", m.backup}
+	args := []string{"log", "recover", "--yes", "--accept-loss", "--backup", m.backup}
 	if replay {
 		args = append(args, "--until", m.until)
 	}

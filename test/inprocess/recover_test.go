@@ -38,7 +38,7 @@ func (w *scene) startNewLog() {
 	target := w.openPrimary()
 	defer target.Close()
 	plan, err := recovery.Prepare(w.t.Context(), recovery.Config{
-		Log: w.stream, Platform: w.cfg, Targets: map[string]*pg.Target{"main": target},
+		Log: w.stream, Platform: w.cfg, Targets: map[string]*pg.Target{"main": target}, AcceptLoss: true,
 	})
 	if err == nil {
 		err = plan.Apply(w.t.Context())

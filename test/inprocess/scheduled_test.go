@@ -143,7 +143,7 @@ func TestScheduledCallsAreInBackups(t *testing.T) {
 	w.replaceDatabase()
 	w.wantOutput(app, "log recover --dry-run --backup "+dir, false, "keep: scheduled calls: 40")
 	w.command(app, "db", "restore", dir)
-	w.command(app, "log", "recover", "--yes")
+	w.command(app, "log", "recover", "--yes", "--accept-loss")
 	p = w.start(app, node.AllRoles())
 	promise(t, p, 4, 0)
 	p.stop()

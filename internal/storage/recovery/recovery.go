@@ -55,6 +55,8 @@ type Config struct {
 	// DiscardPending drops the database's delayed transactions, scheduled calls and running sagas instead of resuming
 	// them. Clone implies it.
 	DiscardPending bool
+	// AcceptLoss allows the deletion of an old log that has something which the database lacks. Until implies it.
+	AcceptLoss bool
 	// UndoErasures accepts a database from before an erasure, which the operator must then repeat.
 	UndoErasures bool
 	// Backup, if not nil, is restored to the primary database, unless an earlier attempt has already
@@ -87,6 +89,8 @@ type Plan struct {
 	Removal *rollout.Removal
 	// Losses describes what only the old log has.
 	Losses Losses
+	// NeedsConsent is true if the recovery requires Config.AcceptLoss.
+	NeedsConsent bool
 	// Resumed lists the IDs of the delayed transactions and running sagas that continue in the new log.
 	Resumed []string
 	// Calls is the number of scheduled calls that are kept; see CallCount.
@@ -181,12 +185,31 @@ func Prepare(ctx context.Context, cfg Config) (*Plan, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := p.checkConsent(); err != nil {
+		return nil, err
+	}
 	if p.discards() {
 		p.Losses.discard(pending)
 		return p, p.discardCalls(ctx, calls)
 	}
 	p.Resumed, p.Calls = idsOf(pending), calls
 	return p, nil
+}
+
+// checkConsent sets p.NeedsConsent, and returns an error if the recovery would destroy what the operator could still save.
+// A confirmation is not enough for that, because every recovery needs one, and scripts skip it.
+func (p *Plan) checkConsent() error {
+	// An interrupted recovery has had the consent, and its old log can no longer be replayed.
+	p.NeedsConsent = len(p.Losses.Known) > 0 && p.cfg.Until.IsZero() && p.From.Diverged != unfinished
+	if !p.NeedsConsent || p.cfg.AcceptLoss {
+		return nil
+	}
+	remedy := "pass --accept-loss to give that up"
+	if !p.cfg.Replay && p.old == p.From.Log {
+		remedy = `save its transactions with "--until now", or ` + remedy
+	}
+	return txn.Errorf(errcode.FailedPrecondition, "the old log has data that would be lost: %s; nothing was changed; "+
+		"review the loss with --dry-run, and %s", strings.Join(p.Losses.Known, "; "), remedy)
 }
 
 // primary returns the name of the primary storage target, and database the target itself.
