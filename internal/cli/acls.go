@@ -125,7 +125,11 @@ func writeACLs(out io.Writer, bootstrap string, acls []kafka.ACL) error {
 		if names[c] == "" {
 			commands = append(commands, c)
 		}
-		names[c] += fmt.Sprintf(" --%s '%s'", r.Resource, r.Name)
+		if r.Resource == "cluster" { // there is only one, so the flag takes no name
+			names[c] += " --cluster"
+		} else {
+			names[c] += fmt.Sprintf(" --%s '%s'", r.Resource, r.Name)
+		}
 	}
 	for _, c := range commands {
 		flags := c.Operation + names[c]

@@ -42,7 +42,7 @@ func TestDeepStatusReportsMisconfigurations(t *testing.T) {
 		t.Fatal(err)
 	}
 	// Give a storage topic a retention limit, which could delete changes before the databases have
-	// applied them.
+	// applied them, and do not sync it.
 	admin, err := kafka.NewAdmin(kafka.Config{Bootstrap: s.kafka})
 	if err != nil {
 		t.Fatal(err)
@@ -50,7 +50,7 @@ func TestDeepStatusReportsMisconfigurations(t *testing.T) {
 	defer admin.Close()
 	topic := cfg.Names().StorageTopic("player")
 	if _, err := admin.EnsureTopics(t.Context(), []kafka.TopicSpec{{
-		Name: topic, Partitions: 2, Replication: 1, Config: map[string]string{"retention.ms": "1000"},
+		Name: topic, Partitions: 2, Replication: 1, Config: map[string]string{"retention.ms": "1000", "flush.messages": "1000"},
 	}}); err != nil {
 		t.Fatal(err)
 	}
@@ -74,7 +74,8 @@ func TestDeepStatusReportsMisconfigurations(t *testing.T) {
 	}
 	found := status(s)
 	expect(found, "topic_settings", "critical: topic "+topic+" does not have the published", "retention.ms")
-	expect(found, "durability", "one replica", "power loss", "log.flush.interval.messages=1")
+	expect(found, "not_durable", "error: a power loss", "not synced to disk: "+topic+" ►")
+	expect(found, "one_broker", "backups")
 	expect(found, "database_unavailable", "does not exist", "db migrate")
 	expect(found, "no_processor", `no processor is running ► start "game run --role process"`)
 	expect(found, "no_storage_worker", `storage target main ► start "game run --role storage"`)

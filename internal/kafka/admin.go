@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -151,26 +150,13 @@ func (a *Admin) awaitTopics(ctx context.Context, least map[string]int) error {
 	}
 }
 
-// Topics returns the partition count of every topic except Kafka's internal ones. The count is 0 if
-// any partition of the topic has no leader.
+// Topics returns the partition counts of the topics; see Layout.PartitionCounts.
 func (a *Admin) Topics(ctx context.Context) (map[string]int, error) {
-	meta, err := a.metadata(ctx, nil, true)
+	layout, err := a.Layout(ctx)
 	if err != nil {
 		return nil, err
 	}
-	out := map[string]int{}
-	for name, t := range meta.Topics {
-		if strings.HasPrefix(name, "__") {
-			continue
-		}
-		out[name] = len(t.Partitions)
-		for _, p := range t.Partitions {
-			if p.Leader < 0 {
-				out[name] = 0
-			}
-		}
-	}
-	return out, nil
+	return layout.PartitionCounts(), nil
 }
 
 // metadata returns the brokers, and the given topic if it is not nil, or every topic if allTopics is true. It retries

@@ -91,29 +91,6 @@ func groupInfo(d kafka.ConsumerGroupDescription) GroupInfo {
 	return info
 }
 
-// TopicReplicas returns, for each topic, the minimum number of replicas and of in-sync replicas
-// over its partitions.
-func (a *Admin) TopicReplicas(ctx context.Context) (map[string]Replicas, error) {
-	meta, err := a.metadata(ctx, nil, true)
-	if err != nil {
-		return nil, err
-	}
-	out := map[string]Replicas{}
-	for name, t := range meta.Topics {
-		for i, p := range t.Partitions {
-			r := Replicas{Total: len(p.Replicas), InSync: len(p.Isrs)}
-			if have := out[name]; i > 0 {
-				r = Replicas{Total: min(have.Total, r.Total), InSync: min(have.InSync, r.InSync)}
-			}
-			out[name] = r
-		}
-	}
-	return out, nil
-}
-
-// Replicas counts the replicas of a partition.
-type Replicas struct{ Total, InSync int }
-
 // TopicConfigs returns the configuration of each topic. The topics must exist.
 func (a *Admin) TopicConfigs(ctx context.Context, topics []string) (map[string]map[string]string, error) {
 	if len(topics) == 0 {

@@ -58,7 +58,7 @@ func (g *groupView) positions(ctx context.Context, tps []logrecord.TopicPartitio
 		}
 		g.cfg.Logger.Debug("fetching group offsets failed; retrying", "error", err)
 		if supervise.Sleep(ctx, 20*time.Millisecond) != nil {
-			return nil, errors.Join(ctx.Err(), err)
+			return nil, explainCoordinator(errors.Join(ctx.Err(), err))
 		}
 	}
 }

@@ -3,6 +3,7 @@ package kafka
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"strconv"
 	"strings"
@@ -118,7 +119,7 @@ type coordinatorClient struct {
 
 // askCoordinator retries a request to a group's coordinator.
 func (a *Admin) askCoordinator(ctx context.Context, request func(context.Context, *kafka.AdminClient) error) error {
-	return a.retry(ctx, func(ctx context.Context) error {
+	return explainCoordinator(a.retry(ctx, func(ctx context.Context) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
@@ -144,7 +145,17 @@ func (a *Admin) askCoordinator(ctx context.Context, request func(context.Context
 			c.warm.Store(true)
 		}
 		return err
-	}, nil)
+	}, nil))
+}
+
+// explainCoordinator adds the likely cause to the timeout of a request to a group's coordinator. The library keeps
+// looking for a coordinator that does not exist, and never reports why.
+func explainCoordinator(err error) error {
+	if !isUnanswered(err) {
+		return err
+	}
+	return fmt.Errorf("the group's coordinator did not respond, so check that the brokers with the replicas of %s are running: %w",
+		OffsetsTopic, err)
 }
 
 // acquireCoordinatorClient returns the current coordinatorClient, which it creates if there is none. The caller must

@@ -20,6 +20,15 @@ const (
 	SettingSegmentMs    = "segment.ms"
 )
 
+// These topic settings decide when a record is durable.
+const (
+	SettingMinInsync     = "min.insync.replicas"
+	SettingFlushMessages = "flush.messages"
+)
+
+// BrokerDefault is the value with which AlterTopics removes a setting from a topic, so that the brokers' own applies.
+const BrokerDefault = ""
+
 // ErrRefused means that a policy or a limit of the brokers rules out a request about a topic. A retry does not help.
 var ErrRefused = errors.New("the brokers refuse")
 
@@ -74,7 +83,11 @@ func (a *Admin) alterTopics(ctx context.Context, specs []TopicSpec, validateOnly
 		for _, s := range specs {
 			r := kafka.ConfigResource{Type: kafka.ResourceTopic, Name: s.Name}
 			for name, value := range s.Config {
-				r.Config = append(r.Config, kafka.ConfigEntry{Name: name, Value: value, IncrementalOperation: kafka.AlterConfigOpTypeSet})
+				entry := kafka.ConfigEntry{Name: name, Value: value, IncrementalOperation: kafka.AlterConfigOpTypeSet}
+				if value == BrokerDefault {
+					entry.IncrementalOperation = kafka.AlterConfigOpTypeDelete
+				}
+				r.Config = append(r.Config, entry)
 			}
 			if len(r.Config) == 0 { // all its settings have been left out
 				out = append(out, kafka.TopicResult{Topic: s.Name})

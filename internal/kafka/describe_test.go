@@ -30,9 +30,9 @@ func TestDescribe(t *testing.T) {
 	if err != nil || len(groups[topic].Members) != 0 {
 		t.Errorf("%v, %v", groups, err)
 	}
-	replicas, err := admin.TopicReplicas(t.Context())
-	if err != nil || replicas[topic] != (kafka.Replicas{Total: 1, InSync: 1}) {
-		t.Errorf("%v, %v", replicas[topic], err)
+	layout, err := admin.Layout(t.Context())
+	if total, inSync := layout.Replicas(topic); err != nil || total != 1 || inSync != 1 {
+		t.Errorf("%v, %v", layout.Topics[topic], err)
 	}
 	configs, err := admin.TopicConfigs(t.Context(), []string{topic})
 	if err != nil || configs[topic]["retention.ms"] != "1234567" {

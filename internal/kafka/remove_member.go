@@ -24,7 +24,7 @@ import (
 // already gone. The id is a GroupMember.ID. The brokers never reuse one, so a late call cannot affect a member that has
 // joined again. The caller needs the permission to read the group.
 //
-// librdkafka cannot send LeaveGroup for another member, so this one request uses franz-go, which ignores Config.Extra.
+// librdkafka cannot send LeaveGroup for another member, so this request uses franz-go, which ignores Config.Extra.
 func RemoveMember(ctx context.Context, cfg Config, group, id string) error {
 	cfg = cfg.WithDefaults()
 	err := cfg.leaveGroup(ctx, group, id)

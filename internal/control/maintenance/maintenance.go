@@ -7,6 +7,7 @@
 package maintenance
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -215,8 +216,8 @@ func (w *Worker) resolveLocks(ctx context.Context) error {
 	return w.cfg.Operator.ResolveLocks(ctx, overdue)
 }
 
-// RestoreSettings resets the topics' retention and cleanup settings to their published values, and
-// records any correction in the audit log.
+// RestoreSettings gives the topics the settings that the published version and their replicas call for, and records any
+// correction in the audit log; see rollout.Drift.
 func (w *Worker) RestoreSettings(ctx context.Context) error {
 	drift, err := rollout.Drift(ctx, w.admin, w.cfg.Router.Config())
 	// Do not restore the maximum message size; leave that to "platform update". If the brokers do not allow
@@ -234,12 +235,12 @@ func (w *Worker) RestoreSettings(ctx context.Context) error {
 	var settings []string
 	for _, topic := range slices.Sorted(maps.Keys(drift)) {
 		for _, name := range slices.Sorted(maps.Keys(drift[topic])) {
-			settings = append(settings, fmt.Sprintf("%s %s=%s", topic, name, drift[topic][name]))
+			settings = append(settings, fmt.Sprintf("%s %s=%s", topic, name, cmp.Or(drift[topic][name], "(default)")))
 		}
 	}
 	subject := strings.Join(settings, ", ")
 	w.cfg.Logger.Warn("restoring topic settings that differ from the published version", "settings", subject)
-	const reason = "the changed settings could make the brokers delete needed records or keep obsolete ones"
+	const reason = "with their current settings, the topics could lose needed records or keep obsolete ones"
 	op, err := w.cfg.Operator.Begin(ctx, reason, "restore settings", subject[:min(len(subject), maxAuditSubject)], nil)
 	if err != nil {
 		return err

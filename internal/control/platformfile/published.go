@@ -59,13 +59,16 @@ func (c Config) Export(p *rkcyv1.PlatformConfig) ([]byte, error) {
 	return protojson.MarshalOptions{UseProtoNames: true, Multiline: true}.Marshal(f)
 }
 
-// WithPublishedCounts returns c with the partition counts that it omits taken from p, which may be nil. A default must
-// not shrink what an operator has grown.
+// WithPublishedCounts returns c with the partition counts and the replication factor that it omits taken from p, which
+// may be nil. A default must not shrink what an operator has grown.
 func (c Config) WithPublishedCounts(p *rkcyv1.PlatformConfig) Config {
 	if p == nil {
 		return c
 	}
 	c = c.Clone()
+	if c.ReplicationFactor == nil && p.GetReplicationFactor() > 0 {
+		c.ReplicationFactor = new(p.GetReplicationFactor())
+	}
 	for _, t := range c.GetEvents().GetTopics() {
 		for _, have := range p.GetEventTopics() {
 			if have.GetName() == t.GetName() {

@@ -75,12 +75,16 @@ func ACLs(c platformfile.Config, role, principal string) []kafka.ACL {
 			l.add("topic", t.GetName(), false, "Create", "Alter", "DescribeConfigs", "AlterConfigs")
 		}
 		l.add("group", own, true, "Read", "Delete")
+		l.add("cluster", "kafka-cluster", false, "Describe") // for the free space of the disks, and the controllers
 	default:
 		return nil
 	}
-	if role != "process" && role != "storage" { // the other roles consume sources or report their lag
+	if role != "process" && role != "storage" { // the other roles consume sources or report the status
 		for _, s := range c.GetSources() {
 			l.add("topic", s.GetTopic(), false, "Read", "DescribeConfigs") // "status" warns about compaction
+		}
+		for _, topic := range topology.InternalTopics(c.Proto()) {
+			l.add("topic", topic, false, "Describe", "DescribeConfigs") // "status" checks their replicas
 		}
 	}
 	return l.acls

@@ -34,6 +34,7 @@ const (
 	ActionCreateTopic   ActionKind = "create topic"
 	ActionAddPartitions ActionKind = "add partitions"
 	ActionAlterTopic    ActionKind = "change topic"
+	ActionAddReplicas   ActionKind = "add replicas"
 	ActionPublish       ActionKind = "publish"
 )
 
@@ -44,6 +45,8 @@ type Action struct {
 	Topic kafka.TopicSpec
 	// Retention describes the effective retention of a new topic; see topology.RetentionMs.
 	Retention string
+	// Assignments lists the partitions to which ActionAddReplicas adds replicas.
+	Assignments []kafka.Assignment
 	// Version is the version that ActionPublish publishes.
 	Version uint64
 	// Changes describes the differences from the previous version.
@@ -61,9 +64,15 @@ func (a Action) String() string {
 	case ActionAlterTopic:
 		var settings []string
 		for _, name := range slices.Sorted(maps.Keys(a.Topic.Config)) {
-			settings = append(settings, name+"="+a.Topic.Config[name])
+			settings = append(settings, name+"="+cmp.Or(a.Topic.Config[name], "(default)"))
 		}
 		return fmt.Sprintf("change topic %s: %s", a.Topic.Name, strings.Join(settings, ", "))
+	case ActionAddReplicas:
+		var topics []string
+		for _, own := range a.Assignments {
+			topics = append(topics, own.Topic)
+		}
+		return "add replicas, which the brokers copy in the background, to " + strings.Join(slices.Compact(topics), ", ")
 	default:
 		return fmt.Sprintf("publish version %d: %s", a.Version, strings.Join(a.Changes, "; "))
 	}
@@ -109,7 +118,9 @@ func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics
 					spec.Name, n, spec.Partitions, partitionsRemedy(spec, n, have[spec.Name].Name != "")))
 			}
 		default:
-			if settings := changedSettings(have[spec.Name].Config, spec.Config); len(settings) > 0 {
+			settings := changedSettings(have[spec.Name].Config, spec.Config)
+			delete(settings, kafka.SettingMinInsync) // it must wait for the new replicas; see durabilityDrift
+			if len(settings) > 0 {
 				alter = append(alter, Action{Kind: ActionAlterTopic, Topic: kafka.TopicSpec{Name: spec.Name, Config: settings}})
 			}
 		}
@@ -170,7 +181,13 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []e
 	}
 	keep("name", current.GetName(), wanted.GetName())
 	keep("environment", current.GetEnvironment(), wanted.GetEnvironment())
-	keep("replication_factor", current.GetReplicationFactor(), wanted.GetReplicationFactor())
+	change("replication_factor", current.GetReplicationFactor(), wanted.GetReplicationFactor())
+	switch have, want := current.GetReplicationFactor(), wanted.GetReplicationFactor(); {
+	case want < have:
+		errs = append(errs, fmt.Errorf("replication_factor cannot be lowered from %d to %d; remove it from the platform file", have, want))
+	case want > have && len(repartitionsOf(current, wanted)) > 0:
+		errs = append(errs, errors.New("replication_factor and a partition count cannot be changed together; use two updates"))
+	}
 	change("idempotency_window", quantity.RetentionText(quantity.CeilMs(topology.IdempotencyWindow(current))),
 		quantity.RetentionText(quantity.CeilMs(topology.IdempotencyWindow(wanted))))
 	if have, want := topology.MessageBytes(current), topology.MessageBytes(wanted); have != want {
@@ -383,12 +400,10 @@ func addition(c *rkcyv1.ConcernConfig) string {
 // resolve returns the wanted configuration, completed with the values that the file does not
 // determine: the replication factor, the idempotency coordinator, the generations and the start
 // times of change handlers. It also checks the result against the cluster.
-func resolve(
-	wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brokers int, topics map[string]int,
-) (*rkcyv1.PlatformConfig, error) {
-	p := proto.CloneOf(wanted)
+func resolve(wanted, current *rkcyv1.PlatformConfig, layout kafka.Layout) (*rkcyv1.PlatformConfig, error) {
+	p, topics := proto.CloneOf(wanted), layout.PartitionCounts()
 	// The published values precede the defaults, so that adding a broker does not change what the same file means.
-	p.ReplicationFactor = cmp.Or(p.ReplicationFactor, current.GetReplicationFactor(), int32(min(3, brokers))) // at most 3
+	p.ReplicationFactor = cmp.Or(p.ReplicationFactor, current.GetReplicationFactor(), defaultReplication(layout))
 	p.LogId, p.Recovered = cmp.Or(current.GetLogId(), uuid.NewString()), current.GetRecovered()
 	p.IdempotencyCoordinator = current.GetIdempotencyCoordinator()
 	if p.IdempotencyCoordinator == "" {
@@ -416,7 +431,7 @@ func resolve(
 			own.All = own.GetAll() || have == nil // a new Concern has no old changes, so read all of them rather than rely on clocks
 		}
 	}
-	errs := []error{checkColocation(p)}
+	errs := []error{checkColocation(p), checkBrokers(p, current, layout)}
 	if n, most := p.GetActiveProcessors(), topology.MaxPartitionCount(p); n > most {
 		errs = append(errs, fmt.Errorf("active_processors is %d, but the largest partition count is %d, so some would own nothing; %s",
 			n, most, topology.RepartitionAdvice(p, n)))
@@ -427,9 +442,6 @@ func resolve(
 				fmt.Errorf("the topic %s of source %s does not exist, or this Kafka user is not authorized to see it",
 					c.GetTopic(), c.GetName()))
 		}
-	}
-	if int(p.GetReplicationFactor()) > brokers {
-		errs = append(errs, fmt.Errorf("replication_factor is %d, but there are only %d brokers", p.GetReplicationFactor(), brokers))
 	}
 	return p, errors.Join(errs...)
 }
@@ -457,18 +469,17 @@ func keepConcerns(p, current *rkcyv1.PlatformConfig) {
 // deletionSettings lists the topic settings that control the deletion of records.
 var deletionSettings = []string{"cleanup.policy", "retention.ms", "retention.bytes"}
 
-// Drift finds topics whose deletion settings differ from the configuration, typically because they
-// were changed manually, and topics whose message limit is too low. It returns the correct values, by
-// topic and setting.
+// Drift finds the topics that need other settings: those of SettingsDrift, and those whose durability does not suit their
+// replicas. It returns the correct values, by topic and setting.
 func Drift(ctx context.Context, admin *kafka.Admin, p *rkcyv1.PlatformConfig) (map[string]map[string]string, error) {
-	topics, err := admin.Topics(ctx)
+	layout, err := admin.Layout(ctx)
 	if err != nil {
 		return nil, kafka.Unavailable(err)
 	}
 	var names []string
 	specs := topology.Topics(p)
 	for _, spec := range specs {
-		if _, exists := topics[spec.Name]; exists {
+		if _, exists := layout.Topics[spec.Name]; exists {
 			names = append(names, spec.Name)
 		}
 	}
@@ -476,8 +487,21 @@ func Drift(ctx context.Context, admin *kafka.Admin, p *rkcyv1.PlatformConfig) (m
 	if err != nil {
 		return nil, kafka.Unavailable(err)
 	}
-	out := map[string]map[string]string{}
+	out := SettingsDrift(p, configs)
 	for _, spec := range specs {
+		if changes := durabilityDrift(spec, configs[spec.Name], layout); len(changes) > 0 {
+			maps.Copy(changes, out[spec.Name])
+			out[spec.Name] = changes
+		}
+	}
+	return out, nil
+}
+
+// SettingsDrift finds the topics in configs whose deletion settings differ from p, typically because they were changed
+// manually, and those whose message limit is too low. It returns the correct values, by topic and setting.
+func SettingsDrift(p *rkcyv1.PlatformConfig, configs map[string]map[string]string) map[string]map[string]string {
+	out := map[string]map[string]string{}
+	for _, spec := range topology.Topics(p) {
 		wrong := map[string]string{}
 		for _, name := range deletionSettings {
 			if have, known := configs[spec.Name][name]; known && have != spec.Config[name] {
@@ -491,5 +515,5 @@ func Drift(ctx context.Context, admin *kafka.Admin, p *rkcyv1.PlatformConfig) (m
 			out[spec.Name] = wrong
 		}
 	}
-	return out, nil
+	return out
 }

@@ -40,6 +40,8 @@ type Update struct {
 	Reason string
 	// Time is the new version's timestamp. It may be changed before Apply.
 	Time time.Time
+	// Warnings describes what Apply has left to the operator.
+	Warnings []string
 
 	log kafka.Config
 }
@@ -71,15 +73,11 @@ func FirstConfig(ctx context.Context, admin *kafka.Admin, cfg platformfile.Confi
 	if err := cfg.CheckWorkers(nil); err != nil {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "%w", err)
 	}
-	brokers, err := admin.Brokers(ctx)
+	layout, err := admin.Layout(ctx)
 	if err != nil {
 		return nil, kafka.Unavailable(err)
 	}
-	topics, err := admin.Topics(ctx)
-	if err != nil {
-		return nil, kafka.Unavailable(err)
-	}
-	config, err := resolve(cfg.Proto(), nil, brokers, topics)
+	config, err := resolve(cfg.Proto(), nil, layout)
 	if err != nil {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "%w", err)
 	}
@@ -109,14 +107,11 @@ func prepare(
 		return nil, err
 	}
 	defer admin.Close()
-	brokers, err := admin.Brokers(ctx)
+	layout, err := admin.Layout(ctx)
 	if err != nil {
 		return nil, kafka.Unavailable(err)
 	}
-	topics, err := admin.Topics(ctx)
-	if err != nil {
-		return nil, kafka.Unavailable(err)
-	}
+	topics := layout.PartitionCounts()
 	state, err := registry.Read(ctx, log, names)
 	if err != nil {
 		return nil, err
@@ -133,7 +128,7 @@ func prepare(
 	}
 	u := &Update{log: log, Current: state.Current, Time: time.Now()}
 	var resolveErr, planErr error
-	u.Wanted, resolveErr = resolve(wanted, u.Current.GetConfig(), brokers, topics)
+	u.Wanted, resolveErr = resolve(wanted, u.Current.GetConfig(), layout)
 	u.Actions, planErr = Plan(u.Current, u.Wanted, topics)
 	switch {
 	case resolveErr == nil && planErr == nil:
@@ -141,6 +136,9 @@ func prepare(
 			return nil, err
 		}
 		if err := u.checkPolicy(ctx, admin); err != nil {
+			return nil, err
+		}
+		if err := u.planReplicas(ctx, admin, layout); err != nil {
 			return nil, err
 		}
 		return u, nil
@@ -237,6 +235,7 @@ func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVers
 	}
 	var specs, grown []kafka.TopicSpec
 	settings := map[string]map[string]string{}
+	var assignments []kafka.Assignment
 	publish := false
 	for _, a := range u.Actions {
 		switch a.Kind {
@@ -246,6 +245,8 @@ func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVers
 			grown = append(grown, a.Topic)
 		case ActionAlterTopic:
 			settings[a.Topic.Name] = maps.Clone(a.Topic.Config)
+		case ActionAddReplicas:
+			assignments = a.Assignments
 		case ActionPublish:
 			publish = true
 		}
@@ -287,6 +288,7 @@ func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVers
 			"version %d is published, but the topic settings could not be changed; maintenance will apply them later: %w",
 			version.GetVersion(), err))
 	}
+	u.reassign(ctx, admin, assignments)
 	return version, nil
 }
 

@@ -2,6 +2,7 @@ package rollout_test
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -10,6 +11,10 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
@@ -135,7 +140,7 @@ func TestUpdateRejectsIrreversibleChanges(t *testing.T) {
 		}
 	}
 	_, err = rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, "replication_factor: 3\n"+registrytest.Small))
-	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "only 1 brokers") {
+	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "running brokers is 1") {
 		t.Errorf("too many replicas: %v", err)
 	}
 	other := strings.Replace(registrytest.Small, "name: rpg", "name: other", 1)
@@ -254,6 +259,27 @@ func TestReplicationIsChosenByTheCluster(t *testing.T) {
 	_, v := registrytest.Update(t, registrytest.Broker(t, 3), registrytest.Small)
 	if c := v.GetConfig(); c.GetReplicationFactor() != 3 || topology.MinInsyncReplicas(c) != 2 {
 		t.Errorf("%v", c)
+	}
+}
+
+func TestReplicationCanOnlyBeRaised(t *testing.T) {
+	cluster, log := registrytest.Cluster(t, 3)
+	registrytest.Update(t, log, "replication_factor: 1\n"+registrytest.Small)
+	cluster.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.AlterPartitionAssignments}, Err: kerr.ClusterAuthorizationFailed, Count: -1})
+	u, v := registrytest.Update(t, log, "replication_factor: 3\n"+registrytest.Small+"  - {name: guild}\n")
+	for _, a := range u.Actions {
+		// The existing topics would reject all writes with a higher min.insync.replicas.
+		if a.Kind == rollout.ActionAlterTopic || a.Kind == rollout.ActionCreateTopic && a.Topic.Replication != 3 {
+			t.Errorf("unexpected action: %v", a)
+		}
+	}
+	_, plan, _ := strings.Cut(strings.Join(u.Warnings, ""), `--reassignment-json-file": `)
+	if !json.Valid([]byte(plan)) || !strings.Contains(plan, topology.NewNames(v.GetConfig()).JournalTopic()) {
+		t.Errorf("without the permission to reassign, got the warnings %q", u.Warnings)
+	}
+	_, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, "replication_factor: 1\n"+registrytest.Small))
+	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "cannot be lowered") {
+		t.Errorf("fewer replicas: %v", err)
 	}
 }
 

@@ -2,6 +2,7 @@ package topology
 
 import (
 	"maps"
+	"os"
 	"slices"
 	"strconv"
 	"time"
@@ -49,6 +50,9 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 			"segment.bytes":       strconv.Itoa(largeSegment),
 		}
 		maps.Copy(all, config)
+		if p.GetReplicationFactor() == 1 {
+			maps.Copy(all, SingleReplicaSettings(name))
+		}
 		return kafka.TopicSpec{Name: name, Partitions: int(partitions), Replication: int(p.GetReplicationFactor()), Config: all}
 	}
 	roll := strconv.FormatInt(quantity.CeilMs(workingRoll), 10)
@@ -85,7 +89,37 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 	return slices.Clip(specs)
 }
 
-// MinInsyncReplicas returns the number of replicas that must have a record before it is acknowledged: a majority.
+// InternalTopics returns those of Kafka's own topics without which the platform stops.
+func InternalTopics(p *rkcyv1.PlatformConfig) []string {
+	if len(p.GetEventTopics()) > 0 { // only events are written in Kafka transactions
+		return []string{kafka.OffsetsTopic, kafka.TransactionsTopic}
+	}
+	return []string{kafka.OffsetsTopic}
+}
+
+// SafeReplicas is the lowest number of replicas of which a majority survives the loss of one.
+const SafeReplicas = 3
+
+// EnvNoFlush names an environment variable for tests and benchmarks. If it is "1", a single replica need not be synced to
+// disk, and a power loss can lose acknowledged transactions.
+const EnvNoFlush = "RKCY_UNSAFE_NO_FLUSH"
+
+// SingleReplicaSettings returns the additional settings of a topic that has only one replica. Kafka relies on replicas
+// to survive a power loss, and by default acknowledges a record before it is on disk.
+func SingleReplicaSettings(topic string) map[string]string {
+	if os.Getenv(EnvNoFlush) == "1" {
+		return nil
+	}
+	settings := map[string]string{kafka.SettingFlushMessages: "1"}
+	if _, _, _, kind, _, own := ParseTopic(topic); own && kind == KindJournal {
+		// Each new index entry makes the append wait for two more files to be synced. A sparse index slows down each
+		// fetch instead, but without followers only a takeover reads the journal.
+		settings["index.interval.bytes"] = strconv.Itoa(1 << 20)
+	}
+	return settings
+}
+
+// MinInsyncReplicas returns the number of replicas that must be in sync for a topic to accept records: a majority.
 func MinInsyncReplicas(p *rkcyv1.PlatformConfig) int { return int(p.GetReplicationFactor())/2 + 1 }
 
 // ProcessRetentionMs returns how long a Concern's process topic keeps the records that have been processed. Only

@@ -89,7 +89,7 @@ func (s *versionAPI) UpdatePlatform(ctx context.Context, in *adminv1.UpdatePlatf
 	if !in.GetDryRun() && s.CallWarnings != nil {
 		limited, cancel := context.WithTimeout(ctx, callWarningsTimeout)
 		defer cancel()
-		out.Warnings = s.CallWarnings(limited)
+		out.Warnings = append(out.Warnings, s.CallWarnings(limited)...)
 	}
 	if !in.GetDryRun() || s.CheckRelease == nil {
 		return out, nil
@@ -125,7 +125,7 @@ func (s *versionAPI) publish(
 			action.Partitions, action.Replicas = int32(a.Topic.Partitions), int32(a.Topic.Replication)
 		case rollout.ActionAlterTopic:
 			action.Settings = a.Topic.Config
-		case rollout.ActionPublish:
+		case rollout.ActionAddReplicas, rollout.ActionPublish:
 		}
 		out.Actions = append(out.Actions, action)
 	}
@@ -149,6 +149,7 @@ func (s *versionAPI) publish(
 		return nil, err
 	}
 	out.Result, out.Version = "published", v.GetVersion()
+	out.Warnings = u.Warnings
 	timeout := ackTimeout
 	if in.AckTimeoutMs != nil {
 		timeout = time.Duration(in.GetAckTimeoutMs()) * time.Millisecond

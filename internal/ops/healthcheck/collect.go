@@ -2,15 +2,15 @@ package healthcheck
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
-	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 // describeTimeout limits each query that the check can do without. The status is needed most while a broker is down, so
@@ -26,15 +26,28 @@ type collector struct {
 }
 
 func (col *collector) collect(ctx context.Context) (err error) {
-	col.topics, err = col.admin.Topics(ctx)
+	col.layout, err = col.admin.Layout(ctx)
 	if err != nil {
 		return kafka.Unavailable(err)
 	}
-	col.brokers, err = col.admin.Brokers(ctx)
-	if err != nil {
-		return kafka.Unavailable(err)
+	col.topics = col.layout.PartitionCounts()
+	leaderless := slices.DeleteFunc(col.neededTopics(), func(topic string) bool { return !col.layout.LacksLeader(topic) })
+	if slices.Contains(leaderless, kafka.OffsetsTopic) {
+		// A query about a group without a coordinator never ends. Our groups may have other coordinators, so try briefly.
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, 2*describeTimeout)
+		defer cancel()
 	}
+	err = col.query(ctx)
+	if err != nil && len(leaderless) > 0 {
+		return kafka.Unavailable(fmt.Errorf("the platform cannot be checked, because partitions of %s have no leader; %s: %s",
+			col.topicsText(leaderless), col.startBrokers(), txn.AsError(err).Message))
+	}
+	return err
+}
 
+// query collects the facts other than the layout.
+func (col *collector) query(ctx context.Context) error {
 	// Run the queries concurrently, because most of their time is spent connecting. Each sets different facts.
 	group, groupCtx := errgroup.WithContext(ctx)
 	group.Go(func() (err error) {
@@ -50,10 +63,17 @@ func (col *collector) collect(ctx context.Context) (err error) {
 		return err
 	})
 	group.Go(func() error {
-		col.drift = describe(groupCtx, func(ctx context.Context) (topicSettings, error) {
-			return rollout.Drift(ctx, col.admin, col.cfg.Router.Config())
+		col.settings = describe(groupCtx, func(ctx context.Context) (topicSettings, error) {
+			return col.admin.TopicConfigs(ctx, col.ownTopics())
 		})
-		col.replicas = describe(groupCtx, col.admin.TopicReplicas)
+		return nil
+	})
+	group.Go(func() error {
+		col.foreignSettings = describe(groupCtx, col.readForeignSettings).value
+		return nil
+	})
+	group.Go(func() error {
+		col.machines = describe(groupCtx, col.admin.Machines)
 		return nil
 	})
 	if err := group.Wait(); err != nil {
@@ -62,12 +82,8 @@ func (col *collector) collect(ctx context.Context) (err error) {
 
 	col.dropDeadMembers()
 	col.compareTopicIDs(ctx)
-	col.readSourceSettings(ctx)
-	if col.deep {
-		col.settings = describe(ctx, col.readSettings)
-		if col.cfg.CheckFile != nil {
-			col.fileProblems = col.cfg.CheckFile(ctx)
-		}
+	if col.deep && col.cfg.CheckFile != nil {
+		col.fileProblems = col.cfg.CheckFile(ctx)
 	}
 	return nil
 }
@@ -95,26 +111,13 @@ func (col *collector) compareTopicIDs(ctx context.Context) {
 	col.topicIDs = registry.CheckTopics(ctx, col.admin, col.state.Current)
 }
 
-// readSettings returns the settings of the platform's topics.
-func (col *collector) readSettings(ctx context.Context) (topicSettings, error) {
-	var topics []string
-	for _, spec := range topology.Topics(col.cfg.Router.Config()) {
-		if col.topics[spec.Name] > 0 {
-			topics = append(topics, spec.Name)
+// readForeignSettings asks about each topic separately and ignores failures, because its owner need not allow the query.
+func (col *collector) readForeignSettings(ctx context.Context) (topicSettings, error) {
+	out := topicSettings{}
+	for _, topic := range slices.Concat(col.internalTopics(), col.sourceTopics()) {
+		if settings, err := col.admin.TopicConfigs(ctx, []string{topic}); err == nil {
+			out[topic] = settings[topic]
 		}
 	}
-	return col.admin.TopicConfigs(ctx, topics)
-}
-
-func (col *collector) readSourceSettings(ctx context.Context) {
-	col.sourceSettings = topicSettings{}
-	for _, source := range col.cfg.Router.Config().GetSources() {
-		topic := source.GetTopic()
-		if col.topics[topic] == 0 {
-			continue
-		}
-		if settings, err := col.admin.TopicConfigs(ctx, []string{topic}); err == nil { // the topic's owner need not allow this query
-			col.sourceSettings[topic] = settings[topic]
-		}
-	}
+	return out, ctx.Err()
 }

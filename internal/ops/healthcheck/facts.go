@@ -19,7 +19,7 @@ type facts struct {
 	// deep is set if the facts include those of the slow checks.
 	deep bool
 
-	brokers int
+	layout kafka.Layout
 	// topics holds the number of partitions of each topic, or 0 if one of them has no leader.
 	topics    map[string]int
 	state     *registry.State
@@ -27,16 +27,15 @@ type facts struct {
 	databases []databaseState
 	positions positions
 
-	// drift holds the published settings that each topic does not have.
-	drift    answer[topicSettings]
-	replicas answer[map[string]kafka.Replicas]
+	// settings holds the settings of the platform's topics.
+	settings answer[topicSettings]
+	// foreignSettings holds the settings of Kafka's internal topics and the topics of sources, if they could be read.
+	foreignSettings topicSettings
+	machines        answer[kafka.Machines]
 	// topicIDs is the result of registry.CheckTopics.
 	topicIDs error
-	// sourceSettings holds the settings of those topics of sources that could be read.
-	sourceSettings topicSettings
 
-	// settings and fileProblems are collected only by a deep check.
-	settings     answer[topicSettings]
+	// fileProblems is collected only by a deep check.
 	fileProblems []*rkcyv1.Problem
 }
 

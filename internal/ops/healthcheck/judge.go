@@ -28,16 +28,16 @@ func (j *judge) status() *adminv1.PlatformStatus {
 		Platform: p.GetName(), Environment: p.GetEnvironment(), Waiting: map[string]int64{},
 		Version: current.GetVersion(), PublishedMs: current.GetTimeMs(), Author: current.GetAuthor(),
 		Members: Members(j.state.Members(), j.state, j.alive), Pauses: Pauses(j.state.Pauses),
-		Brokers: int32(j.brokers),
+		Brokers: int32(len(j.layout.Running)),
 	}
 	j.checkPartitions()
 	j.checkSettings()
 	j.checkReplicas()
+	j.checkRedundancy()
+	j.checkDurability()
+	j.checkDisks()
 	j.checkTopicIDs()
-	if j.deep {
-		j.checkDurability()
-		j.problems = append(j.problems, j.fileProblems...)
-	}
+	j.problems = append(j.problems, j.fileProblems...)
 	owners := j.workers(out)
 	countWaits(out)
 	if !slices.ContainsFunc(out.GetMembers(), func(m *adminv1.Member) bool {
@@ -231,7 +231,7 @@ func (j *judge) source(s *adminv1.PlatformStatus, c *platformv1.Source) {
 			c.GetTopic(), c.GetName()),
 			"create the topic, or start the brokers that have its replicas")
 	}
-	settings := j.sourceSettings[c.GetTopic()]
+	settings := j.foreignSettings[c.GetTopic()]
 	if strings.Contains(settings["cleanup.policy"], "compact") && cmp.Or(settings["min.compaction.lag.ms"], "0") == "0" {
 		j.report(health.SourceCompacted, fmt.Sprintf(
 			"topic %s is compacted, so source %s misses any record that is superseded before it is read", c.GetTopic(), c.GetName()),

@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// checkPartitions reports each published topic that is missing, lacks a leader, or has the wrong number of partitions.
+// checkPartitions reports each published topic that is missing, or has the wrong number of partitions.
 func (j *judge) checkPartitions() {
 	update, recovery := j.cfg.command("platform update"), "stop all processes and run "+j.cfg.command("log recover")
 	specs := topology.Topics(j.cfg.Router.Config())
@@ -34,9 +34,7 @@ func (j *judge) checkPartitions() {
 				", and publish the instances of config Concerns again with "+j.cfg.command("config replace"))
 		case !exists:
 			j.report(health.TopicUnavailable, missing, update+" creates it")
-		case n == 0:
-			j.report(health.TopicUnavailable, fmt.Sprintf("topic %s has a partition without a leader", spec.Name),
-				"start the brokers that have its replicas")
+		case n == 0: // it lacks a leader, which checkReplicas reports
 		case n < spec.Partitions && topology.IsIrreplaceable(spec.Name):
 			j.report(health.TopicUnavailable, count, recovery)
 		case n < spec.Partitions:
@@ -73,7 +71,7 @@ func (j *judge) reportUnchecked(what string, err error) {
 // checkSettings reports a problem for each topic whose deletion settings were changed manually, and
 // one for all topics whose message limit is too low.
 func (j *judge) checkSettings() {
-	drift := j.drift.value
+	drift := rollout.SettingsDrift(j.cfg.Router.Config(), j.settings.value)
 	var low []string
 	for _, topic := range slices.Sorted(maps.Keys(drift)) {
 		if drift[topic][kafka.SettingMessageBytes] != "" {
@@ -98,7 +96,7 @@ func (j *judge) checkSettings() {
 			j.cfg.command("platform update")+
 				" raises it, or set kafka.max_message_bytes to the brokers' limit if they do not allow that")
 	}
-	j.reportUnchecked("the topic settings", j.drift.err)
+	j.reportUnchecked("the topic settings", j.settings.err)
 }
 
 // checkTopicIDs reports a problem if a topic that other topics depend on (see topology.IsIrreplaceable) has been deleted
@@ -110,53 +108,4 @@ func (j *judge) checkTopicIDs() {
 		return
 	}
 	j.problems = append(j.problems, health.DataLoss.FromError(err))
-}
-
-// checkReplicas reports the topic that has the fewest replicas in sync, if it lacks any. A broker that is down affects
-// nearly all topics alike.
-func (j *judge) checkReplicas() {
-	j.reportUnchecked("the replicas", j.replicas.err)
-	p := j.cfg.Router.Config()
-	worst, inSync := "", int(p.GetReplicationFactor())
-	for _, spec := range topology.Topics(p) {
-		if have, exists := j.replicas.value[spec.Name]; exists && have.InSync < inSync {
-			worst, inSync = spec.Name, have.InSync
-		}
-	}
-	if worst == "" {
-		return
-	}
-	cause := fmt.Sprintf("topic %s has %d of %d replicas in sync", worst, inSync, p.GetReplicationFactor())
-	const remedy = "start the brokers that have its replicas, or assign others with kafka-reassign-partitions"
-	if inSync < topology.MinInsyncReplicas(p) {
-		j.report(health.TopicUnavailable, cause+", so nothing can be written to it", remedy)
-	} else {
-		j.report(health.ReplicasBehind, cause, remedy)
-	}
-}
-
-// checkDurability reports the ways in which the brokers could lose acknowledged records.
-func (j *judge) checkDurability() {
-	p := j.cfg.Router.Config()
-	if p.GetReplicationFactor() == 1 {
-		j.report(health.Durability, "topics have only one replica, so a disk failure loses data",
-			"for production use three brokers, and set replication_factor before the first platform update")
-	}
-	configs := j.settings.value
-	j.reportUnchecked("durability", j.settings.err)
-	need, unflushed := topology.MinInsyncReplicas(p), ""
-	for _, topic := range slices.Sorted(maps.Keys(configs)) {
-		if have, err := strconv.Atoi(configs[topic]["min.insync.replicas"]); err == nil && have < need {
-			j.report(health.TopicSettings, fmt.Sprintf("topic %s has min.insync.replicas=%d, but needs %d", topic, have, need),
-				"restore the setting with kafka-configs")
-		}
-		if configs[topic]["flush.messages"] != "1" { // Kafka does not fsync by default
-			unflushed = topic
-		}
-	}
-	if need <= 1 && unflushed != "" {
-		j.report(health.Durability, "one replica suffices to acknowledge a record, and topic "+unflushed+" is not flushed to disk first, "+
-			"so a power loss can lose acknowledged transactions",
-			"use three brokers with replication_factor 3, or start the brokers with log.flush.interval.messages=1")
-	}
 }

@@ -266,6 +266,7 @@ func (r *Change) prepare(ctx context.Context) error {
 				return err
 			}
 		case rollout.ActionAlterTopic: // applied later, after the version is published
+		case rollout.ActionAddReplicas: // never part of a repartitioning
 		case rollout.ActionPublish:
 		}
 	}

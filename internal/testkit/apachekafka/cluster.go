@@ -44,6 +44,8 @@ type Config struct {
 	// Brokers is the number of processes, each of which is both a broker and a controller. The
 	// default is 1.
 	Brokers int
+	// Growable gives a single broker a dynamic quorum of controllers, so that Cluster.AddBroker works. It needs Kafka 4.2.
+	Growable bool
 	// HeapMB is the heap size of each broker in MiB. The default is 512.
 	HeapMB int
 	// Optimize enables the JVM's optimizing compiler, as in production. It occupies a core for the
@@ -116,6 +118,9 @@ func (c Config) Validate() error {
 	}
 	if c.Brokers < 1 {
 		errs = append(errs, fmt.Errorf("the number of brokers is %d; at least 1 is required", c.Brokers))
+	}
+	if c.Growable && c.Brokers > 1 {
+		errs = append(errs, fmt.Errorf("a growable cluster starts with one broker, not %d", c.Brokers))
 	}
 	if c.HeapMB < 128 {
 		errs = append(errs, fmt.Errorf("a heap of %d MiB is too small; a broker needs at least 128", c.HeapMB))
@@ -217,17 +222,13 @@ func (k *Cluster) start(ctx context.Context, java, classpath string) error {
 	k.nodes = nil
 	var voters []string
 	for i := range k.cfg.Brokers {
-		n := &node{
-			index: i, dir: filepath.Join(k.cfg.DataDir, "broker-"+strconv.Itoa(i)), addr: free[4*i], controller: free[4*i+1],
-			java: java, classpath: classpath, heapMB: k.cfg.HeapMB, optimize: k.cfg.Optimize, detached: k.cfg.detached, lock: k.lock,
-		}
+		n := k.addNode(java, classpath, free[4*i], free[4*i+1])
 		if i == 0 && !strings.HasSuffix(k.cfg.Addr, ":0") {
 			n.addr = k.cfg.Addr
 			if err := devbroker.CheckPortIsFree(ctx, n.addr); err != nil {
 				return err
 			}
 		}
-		k.nodes = append(k.nodes, n)
 		voters = append(voters, fmt.Sprintf("%d@%s", i+1, n.controller))
 	}
 	// Format the data directories in parallel. Each takes two seconds, mostly to start the JVM.
@@ -241,7 +242,11 @@ func (k *Cluster) start(ctx context.Context, java, classpath string) error {
 					return err
 				}
 			}
-			if err := n.write(n.properties(strings.Join(voters, ","), k.cfg.Brokers, more)); err != nil {
+			properties := n.properties(strings.Join(voters, ","), k.cfg.Brokers, more)
+			if k.cfg.Growable {
+				k.joinDynamicQuorum(n, properties)
+			}
+			if err := n.write(properties); err != nil {
 				return err
 			}
 			return n.format(gctx, clusterID)
@@ -256,6 +261,17 @@ func (k *Cluster) start(ctx context.Context, java, classpath string) error {
 		}
 	}
 	return k.ready(ctx, k.nodes, len(k.nodes))
+}
+
+// addNode adds a node that has not been started, with the given addresses for clients and for the controllers.
+func (k *Cluster) addNode(java, classpath, addr, controller string) *node {
+	i := len(k.nodes)
+	n := &node{
+		index: i, dir: BrokerDir(k.cfg.DataDir, i), addr: addr, controller: controller,
+		java: java, classpath: classpath, heapMB: k.cfg.HeapMB, optimize: k.cfg.Optimize, detached: k.cfg.detached, lock: k.lock,
+	}
+	k.nodes = append(k.nodes, n)
+	return n
 }
 
 // ready waits until the cluster has the given number of brokers and serves consumer groups. It

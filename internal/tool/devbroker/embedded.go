@@ -124,9 +124,6 @@ func StartEmbedded(ctx context.Context, cfg EmbeddedConfig) (*Embedded, error) {
 	if e.dir != "" {
 		saveEndOffsets(e.cluster, e.dir)
 	}
-	if cfg.Sync {
-		declareFlushing(e.cluster)
-	}
 	e.sessions, err = watchSessions(e.cluster)
 	if err != nil {
 		e.Close()
@@ -156,20 +153,6 @@ func (e *Embedded) openDir(ctx context.Context) error {
 		return errors.Join(err, e.lock.Close())
 	}
 	return nil
-}
-
-// declareFlushing adds flush.messages=1 to every new topic. In Apache Kafka that setting means an fsync
-// after every write. Without it, "status --deep" would report that the broker does not fsync.
-func declareFlushing(cluster *kfake.Cluster) {
-	cluster.ControlKey(int16(kmsg.CreateTopics), func(r kmsg.Request) (kmsg.Response, error, bool) {
-		if r, ok := r.(*kmsg.CreateTopicsRequest); ok {
-			for i := range r.Topics {
-				r.Topics[i].Configs = append(r.Topics[i].Configs,
-					kmsg.CreateTopicsRequestTopicConfig{Name: "flush.messages", Value: new("1")})
-			}
-		}
-		return nil, nil, false
-	})
 }
 
 // Deny makes the broker reject all requests of one kind with err, until the returned function is

@@ -12,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 )
@@ -51,6 +52,10 @@ type broker struct {
 }
 
 func startKafka(ctx context.Context, brokers int, timing map[string]string, dir string, logger *slog.Logger) (*broker, error) {
+	// The published figures are for a broker that does not sync its disk, and say so. The child processes inherit this.
+	if err := os.Setenv(topology.EnvNoFlush, "1"); err != nil {
+		return nil, err
+	}
 	k, err := apachekafka.Start(ctx, apachekafka.Config{
 		DataDir: filepath.Join(dir, brokerKafka), Brokers: brokers, HeapMB: 1024, Optimize: true, Logger: logger,
 		Properties: timing,

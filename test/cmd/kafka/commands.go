@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
 )
 
@@ -147,7 +148,7 @@ func runBeside(ctx context.Context, bootstrap string, args []string) error {
 	defer signal.Stop(signals)
 
 	c := exec.Command(args[0], args[1:]...) // the user's command; the loop below stops it
-	c.Env = append(os.Environ(), apachekafka.EnvKafka+"="+bootstrap)
+	c.Env = append(os.Environ(), apachekafka.EnvKafka+"="+bootstrap, topology.EnvNoFlush+"=1")
 	c.Stdin, c.Stdout, c.Stderr = os.Stdin, os.Stdout, os.Stderr
 	if err := c.Start(); err != nil {
 		return err

@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 )
@@ -106,7 +107,7 @@ func (r *runner) startServers(ctx context.Context, c call) (env []string, err er
 				return nil, fmt.Errorf("%w: %w", errNoKafka, err)
 			}
 		}
-		env = append(env, apachekafka.EnvKafka+"="+s.kafka.Bootstrap())
+		env = append(env, apachekafka.EnvKafka+"="+s.kafka.Bootstrap(), topology.EnvNoFlush+"=1")
 	case v != versions{}:
 		env = append(env, apachekafka.EnvKafka+"=")
 	}

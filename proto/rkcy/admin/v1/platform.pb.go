@@ -533,7 +533,7 @@ func (x *ReleaseCheck) GetNotes() []string {
 // PlatformAction is one step in publishing a version.
 type PlatformAction struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One of "create topic", "add partitions", "change topic" and "publish".
+	// One of "create topic", "add partitions", "add replicas", "change topic" and "publish".
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The topic that is created or changed.
 	Topic string `protobuf:"bytes,2,opt,name=topic,proto3" json:"topic,omitempty"`

@@ -133,8 +133,8 @@ type File struct {
 	Name *string `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
 	// Name of the environment. It is part of every topic name.
 	Environment *string `protobuf:"bytes,2,opt,name=environment,def=dev" json:"environment,omitempty"`
-	// Number of replicas of each topic. A record is acknowledged once a majority of them has it. Default: 3, or the
-	// number of brokers if there are fewer.
+	// Number of replicas of each topic, which can be raised later. A record is acknowledged once all in-sync replicas,
+	// and at least a majority, have it. Default: 3, or 1 if the cluster has only one broker.
 	ReplicationFactor *int32 `protobuf:"varint,3,opt,name=replication_factor,json=replicationFactor" json:"replication_factor,omitempty"`
 	Kafka             *Kafka `protobuf:"bytes,5,opt,name=kafka" json:"kafka,omitempty"`
 	// A Concern with default settings needs no entry.

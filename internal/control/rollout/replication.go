@@ -1,0 +1,146 @@
+package rollout
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strconv"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// A platform's replication factor can rise while it runs. Each step follows from the real replicas, so any of them can be
+// interrupted and repeated:
+//
+//  1. The update publishes the new factor, with which topics are created from then on.
+//  2. It assigns more brokers to each partition that has too few, and the brokers copy the records in the background.
+//  3. Once a topic's replicas are all in sync, maintenance or another update raises its min.insync.replicas, and removes
+//     its flush.messages in the same request. Any earlier, the topic would reject writes, or rely on one unsynced disk.
+
+// defaultReplication returns the replication factor of a new log whose platform file has none. It is never 2, which a
+// broker that is down for a moment would otherwise choose for good.
+func defaultReplication(layout kafka.Layout) int32 {
+	if layout.Size() == 1 {
+		return 1
+	}
+	return topology.SafeReplicas
+}
+
+// checkBrokers returns an error if there are too few brokers to raise the replication factor, or to create p's missing
+// topics. Any other update needs no particular number, so that a release is possible while a broker is down.
+func checkBrokers(p, current *rkcyv1.PlatformConfig, layout kafka.Layout) error {
+	replicas, running := int(p.GetReplicationFactor()), len(layout.Running)
+	if current != nil && p.GetReplicationFactor() > current.GetReplicationFactor() && running < replicas {
+		return fmt.Errorf("replication_factor cannot be raised to %d while the number of running brokers is %d; start the others first",
+			replicas, running)
+	}
+	creates := current == nil || slices.ContainsFunc(topology.Topics(p), func(spec kafka.TopicSpec) bool {
+		_, exists := layout.Topics[spec.Name]
+		return !exists
+	})
+	// Kafka also assigns new replicas to a broker that is down, and they catch up when it returns.
+	if !creates || layout.Size() >= replicas && running >= topology.MinInsyncReplicas(p) {
+		return nil
+	}
+	remedy := "start the others"
+	if current == nil {
+		remedy += ", or set a lower replication_factor in the platform file if there are no others"
+	}
+	return fmt.Errorf("new topics need %d replicas, but the number of running brokers is %d; %s", replicas, running, remedy)
+}
+
+// planReplicas adds an action that gives more replicas to the partitions that have too few.
+func (u *Update) planReplicas(ctx context.Context, admin *kafka.Admin, layout kafka.Layout) error {
+	// A repartitioning has enough to do, and cannot change the replication factor. The next update adds the replicas.
+	if len(u.Repartitions()) > 0 || len(addReplicas(u.Wanted, layout, nil)) == 0 {
+		return nil
+	}
+	racks, err := admin.Racks(ctx)
+	if err != nil {
+		return kafka.Unavailable(err)
+	}
+	u.Actions = append(u.Actions, Action{Kind: ActionAddReplicas, Assignments: addReplicas(u.Wanted, layout, racks)})
+	return nil
+}
+
+// addReplicas returns new assignments for the partitions that have fewer replicas than p needs, if enough brokers are
+// running. It keeps the existing replicas in their order, so no leader moves and no copy is deleted.
+func addReplicas(p *rkcyv1.PlatformConfig, layout kafka.Layout, racks map[int32]string) (out []kafka.Assignment) {
+	added := map[int32]int{} // by broker
+	extend := func(topic string, want int) {
+		if len(layout.Running) < want {
+			return
+		}
+		for number, placement := range layout.Topics[topic] {
+			if len(placement.Replicas) >= want {
+				continue
+			}
+			replicas := slices.Clone(placement.Replicas)
+			inRack := func(broker int32) (n int) {
+				for _, other := range replicas {
+					if racks[other] == racks[broker] {
+						n++
+					}
+				}
+				return n
+			}
+			for len(replicas) < want {
+				free := slices.DeleteFunc(slices.Clone(layout.Running), func(id int32) bool { return slices.Contains(replicas, id) })
+				best := slices.MinFunc(free, func(a, b int32) int { return cmp.Or(inRack(a)-inRack(b), added[a]-added[b]) })
+				replicas = append(replicas, best)
+				added[best]++
+			}
+			out = append(out, kafka.Assignment{Topic: topic, Partition: int32(number), Replicas: replicas})
+		}
+	}
+	for _, spec := range topology.Topics(p) {
+		extend(spec.Name, spec.Replication)
+	}
+	for _, topic := range topology.InternalTopics(p) {
+		extend(topic, min(int(p.GetReplicationFactor()), topology.SafeReplicas))
+	}
+	return out
+}
+
+// reassign starts the copying of new replicas. A failure is only a warning: few principals may alter the cluster, and a
+// release must not depend on that.
+func (u *Update) reassign(ctx context.Context, admin *kafka.Admin, assignments []kafka.Assignment) {
+	if len(assignments) == 0 {
+		return
+	}
+	err := admin.Reassign(ctx, assignments)
+	if err == nil {
+		return
+	}
+	list, _ := json.Marshal(assignments) // strings and numbers cannot fail
+	u.Warnings = append(u.Warnings, fmt.Sprintf("the replicas could not be added: %v; repeat the update as a principal that may alter "+
+		`the cluster, or save this line in a file for "kafka-reassign-partitions --execute --reassignment-json-file": `+
+		`{"version":1,"partitions":%s}`, err, list))
+}
+
+// durabilityDrift returns the changes to a topic's settings that its real replicas call for. It never lowers
+// min.insync.replicas, because the caller's version may be outdated.
+func durabilityDrift(spec kafka.TopicSpec, have map[string]string, layout kafka.Layout) map[string]string {
+	changes := map[string]string{}
+	total, inSync := layout.Replicas(spec.Name)
+	single := topology.SingleReplicaSettings(spec.Name)
+	if total == 1 {
+		return changedSettings(have, single)
+	}
+	current, err := strconv.Atoi(have[kafka.SettingMinInsync])
+	wanted, _ := strconv.Atoi(spec.Config[kafka.SettingMinInsync])
+	if err != nil || current >= wanted || inSync < spec.Replication {
+		return changes
+	}
+	changes[kafka.SettingMinInsync] = strconv.Itoa(wanted)
+	for name, value := range single {
+		if have[name] == value {
+			changes[name] = kafka.BrokerDefault
+		}
+	}
+	return changes
+}
