@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
@@ -210,7 +211,9 @@ const staticPath = "/static/seats.json"
 // staticFile serves a seat map from memory, without authentication.
 func staticFile() http.Handler {
 	content := emptySeatMap()
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		http.ServeContent(w, r, staticPath, time.Time{}, bytes.NewReader(content))
+	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		w.Header().Set("Content-Length", strconv.Itoa(len(content)))
+		_, _ = w.Write(content) // the caller notices a broken response
 	})
 }
