@@ -6,6 +6,7 @@
 #   tools/typescript.sh test       run the tests of the TypeScript client
 #   tools/typescript.sh tour URL   run the rpg's tour of the client against an edge
 #   tools/typescript.sh signin DIR bundle the page of the sign-in test into DIR
+#   tools/typescript.sh offline DIR the same for the page and the workload of the tests on bad networks
 #
 # Every command builds first, unless the sources are unchanged.
 # Without Node.js, it prints a notice and succeeds, unless the variable CI is set.
@@ -13,9 +14,9 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 command=${1:-}
 case $command in
-build | test | tour | signin) ;;
+build | test | tour | signin | offline) ;;
 *)
-	echo "usage: $0 build [EXAMPLE...] | test | tour URL... | signin DIR" >&2
+	echo "usage: $0 build [EXAMPLE...] | test | tour URL... | signin DIR | offline DIR" >&2
 	exit 2
 	;;
 esac
@@ -93,6 +94,7 @@ bundle exchange examples/exchange/page/trade.js
 case $command in
 test)
 	npm test --silent --workspace clients/typescript
+	node_modules/.bin/tsc -p test/e2e/offline
 	;;
 tour)
 	node_modules/.bin/esbuild examples/rpg/web/src/tour.ts --bundle --platform=node --format=esm --log-level=warning --outfile="$out/tour.mjs"
@@ -100,5 +102,11 @@ tour)
 	;;
 signin) # without --minify, esbuild chooses React's development build, which strict mode needs
 	node_modules/.bin/esbuild test/e2e/signin/{page.jsx,index.html} --bundle --format=esm --jsx=automatic --loader:.html=copy --log-level=warning --outdir="$2"
+	;;
+offline)
+	node_modules/.bin/esbuild test/e2e/offline/{page.tsx,index.html} --bundle --format=esm --loader:.html=copy --log-level=warning --outdir="$2"
+	# The package ws is CommonJS, and needs "require".
+	node_modules/.bin/esbuild test/e2e/offline/workload.ts --bundle --platform=node --format=esm --log-level=warning --outfile="$2/workload.mjs" \
+		--banner:js='import { createRequire } from "node:module"; const require = createRequire(import.meta.url);'
 	;;
 esac

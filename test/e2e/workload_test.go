@@ -21,7 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
-var seed = flag.Uint64("seed", rand.Uint64(), "random seed for the trades")
+var seed = flag.Uint64("seed", rand.Uint64(), "random seed for the workloads")
 
 const (
 	// purse is each character's opening balance of gold and faction_0. It is small enough that a

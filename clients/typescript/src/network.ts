@@ -145,9 +145,11 @@ export class Network {
   /** Asks an edge for the time, and ends the search if it answers. */
   async #probe(edge: Edge, search: Scope): Promise<void> {
     const edges = this.#edges;
+    // A longer timeout would let unanswered probes occupy all six connections that a browser opens to a host.
+    const timeoutMs = Math.max(edges.limits.idleMs, 2 * edges.limits.maxBackoffMs);
     try {
       // The edge needs no token for this, but a proxy might. Getting a new one would need the network.
-      await edge.transport.unary(ClockService.method.getTime, search.signal, edges.limits.idleMs, authorized(undefined, edges.tokens.cached), {});
+      await edge.transport.unary(ClockService.method.getTime, search.signal, timeoutMs, authorized(undefined, edges.tokens.cached), {});
     } catch (thrown) {
       const refusedByEdge = attemptError(thrown, edge.url).reason !== "";
       const wantsToken = [Code.Unauthenticated, Code.PermissionDenied].includes(ConnectError.from(thrown).code);

@@ -21,7 +21,8 @@ func TestFrontEndBuilds(t *testing.T) {
 		runNpm(t, filepath.Join(dir, "site"), "run", "build")
 
 		script := filepath.Join(dir, "script")
-		writeFile(t, filepath.Join(script, "package.json"), []byte(`{"type": "module", "scripts": {"tsc": "tsc", "start": "node main.js"}}`))
+		const manifest = `{"type": "module", "scripts": {"tsc": "tsc", "start": "node main.js"}}`
+		writeFile(t, filepath.Join(script, "package.json"), []byte(manifest))
 		runNpm(t, script, "run", "tsc", "--", "--init")
 		addClient(t, "script.ts", filepath.Join(script, "main.ts"))
 		runNpm(t, script, "run", "tsc")

@@ -2,11 +2,6 @@
 import { CommittedError, EdgeClient, UnknownOutcomeError } from "@rocketcycle/client";
 import { Seat_State, SeatSchema, TicketsService } from "./gen/tickets/v1/app_pb.js";
 
-// These are apart from the imports above, which a guide quotes.
-import { useLiveList } from "@rocketcycle/client/react";
-import { startTransition, useOptimistic } from "react";
-import { ShowSchema } from "./gen/tickets/v1/app_pb.js";
-
 const heading = document.querySelector("h1")!;
 const message = document.querySelector("#message")!;
 
@@ -41,20 +36,4 @@ export function follow(edge: EdgeClient): void {
   offer.subscribe(({ state, value, error }) => {
     heading.textContent = value ? `${value.title}: ${value.freeSeats} seats left` : (error?.message ?? state);
   });
-}
-
-export function useShows(edge: EdgeClient) {
-  const { rows } = useLiveList(edge, ShowSchema, { limit: 50 });
-  const saved = rows.map(({ value: { id, title } }) => ({ id, title }));
-  const [shows, addShow] = useOptimistic(saved, (all, show: { id: string; title: string }) =>
-    all.some(({ id }) => id === show.id) ? all : [...all, show],
-  );
-  const create = (title: string) =>
-    startTransition(async () => {
-      const show = { id: crypto.randomUUID(), title };
-      addShow(show);
-      await edge.service(TicketsService).createShow(show);
-      await edge.sync();
-    });
-  return { shows, create };
 }
