@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	officev1 "github.com/rocketcycle/rocketcycle/test/access/proto/office/v1"
 )
@@ -69,7 +70,9 @@ func showCount(t *testing.T, c *client.Client, text string, limit uint32) *displ
 
 func TestLiveDataIsCurrent(t *testing.T) {
 	w := start(t, platformtest.Config{Application: officeApplication(), Processors: 2, ActiveProcessors: 2, Partitions: 2}, "mallory")
-	c, err := client.New(client.Config{Addrs: []string{w.Conn().Target()}, Token: func() (string, error) { return w.owner.token, nil }})
+	c, err := client.New(client.Config{
+		Addrs: []string{w.Conn().Target()}, Token: func() (string, error) { return w.owner.token, nil }, Timeout: testkit.Timeout,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -112,15 +115,19 @@ func TestLiveDataIsCurrent(t *testing.T) {
 		d.await(t, "mended", false)
 	})
 	t.Run("a list can have more than 1,000 rows", func(t *testing.T) {
-		var g errgroup.Group
-		g.SetLimit(50)
-		for i := range 2200 {
-			g.Go(func() error {
-				run(w, officev1.NoteCreate(note(fmt.Sprint("long", i), "long")))
-				return nil
+		const batch = 50
+		for first := 0; first < 2200; first += batch {
+			testkit.RetryOn(t, "writes arrive faster", func() error { // flow control, if the machine is busy
+				var g errgroup.Group
+				for i := range batch {
+					g.Go(func() error {
+						_, err := txn.Do(t.Context(), w, officev1.NoteEnsure(note(fmt.Sprint("long", first+i), "long")))
+						return err
+					})
+				}
+				return g.Wait()
 			})
 		}
-		_ = g.Wait() // run reports its errors
 		w.Idle()
 		showCount(t, c, "long", 2100).await(t, "2100", false)
 	})
