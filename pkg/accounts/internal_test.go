@@ -164,6 +164,18 @@ func TestEdgeThatCannotLearnOfRevocations(t *testing.T) {
 	})
 }
 
+func TestRequestDoesNotWaitUntilItsDeadline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q, admit := newHashQueue(2), func() error { return nil }
+		go func() { _ = q.run(t.Context(), lane{}, admit, func() { time.Sleep(20 * time.Second) }) }()
+		synctest.Wait()
+		if err := q.run(t.Context(), lane{}, admit, func() {}); err == nil {
+			t.Error("a request has begun to hash after 20 of its 30 seconds")
+		}
+		time.Sleep(time.Minute)
+	})
+}
+
 func TestRefreshTokensAreRandom(t *testing.T) {
 	seen := map[string]bool{}
 	for range 100 {

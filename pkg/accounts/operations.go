@@ -32,8 +32,8 @@ func (s *server) signUp(ctx context.Context, in *request) (*response, error) {
 	if strings.EqualFold(in.Password, input.GetEmail()) || strings.EqualFold(in.Password, input.GetName()) {
 		return nil, errInvalid("password", "the password must differ from the address and the name")
 	}
-	admit := func() error { return s.signUps.take(in.address) }
-	err := s.hashing.run(ctx, lane{address: in.address}, admit, func() { input.PasswordHash = hashPassword(in.Password) })
+	// Even a refused sign-up counts, because it shows whether an account exists.
+	_, err := s.hashAttempt(ctx, s.signUps, lane{address: in.address}, func() { input.PasswordHash = hashPassword(in.Password) })
 	if err != nil {
 		return nil, err
 	}
@@ -109,7 +109,7 @@ func (s *server) usePassword(
 	}
 	guess := &pb.Guess{Account: keyOf(found.GetUser().GetId()), Device: who.GetDevice(), ComparedWith: hashOf(found.GetPasswordHash())}
 	input := &pb.PasswordInput{Guess: guess, Login: login}
-	refund, err := s.hashAttempt(ctx, lane{address: in.address, known: found.GetKnownDevice()}, func() {
+	refund, err := s.hashAttempt(ctx, s.failures, lane{address: in.address, known: found.GetKnownDevice()}, func() {
 		guess.Correct = passwordMatches(in.Password, found.GetPasswordHash())
 		if newPassword != "" { // even if the guess is wrong, or the duration would tell
 			input.NewPasswordHash = hashPassword(newPassword)
@@ -129,21 +129,21 @@ func (s *server) usePassword(
 	return out, nil
 }
 
-// hashAttempt calls hash for an attempt that counts as a failure of its address, until the caller calls refund. A known
+// hashAttempt calls hash for an attempt that counts toward a limit of its address, until the caller calls refund. A known
 // device is exempt, or someone on the same network could lock it out.
-func (s *server) hashAttempt(ctx context.Context, l lane, hash func()) (refund func(), _ error) {
+func (s *server) hashAttempt(ctx context.Context, limit *addressLimit, l lane, hash func()) (refund func(), _ error) {
 	counted := false
 	admit := func() error {
 		if l.known {
 			return nil
 		}
-		err := s.failures.take(l.address)
+		err := limit.take(l.address)
 		counted = err == nil
 		return err
 	}
 	refund = func() {
 		if counted {
-			s.failures.refund(l.address)
+			limit.refund(l.address)
 		}
 	}
 	if err := s.hashing.run(ctx, l, admit, hash); err != nil {
@@ -233,7 +233,7 @@ func (s *server) reset(ctx context.Context, in *request) (*response, error) {
 	}
 	login := newLoginFor(in)
 	input.Login = login.hashes()
-	refund, err := s.hashAttempt(ctx, lane{address: in.address}, func() { input.NewPasswordHash = hashPassword(in.NewPassword) })
+	refund, err := s.hashAttempt(ctx, s.failures, lane{address: in.address}, func() { input.NewPasswordHash = hashPassword(in.NewPassword) })
 	if err != nil {
 		return nil, err
 	}

@@ -11,6 +11,9 @@ const (
 	// one place. Beyond full, only known devices get one, up to twice as many.
 	crowded = 128
 	full    = 256
+	// maxWait leaves a request the time for its transaction. One that timed out there would have wasted its hash, and its
+	// client could not tell whether it has signed up.
+	maxWait = 15 * time.Second
 	// maxRest limits the pause after a hash, whose duration says little about its CPU time on a busy machine.
 	maxRest = 100 * time.Millisecond
 )
@@ -53,6 +56,8 @@ func (q *hashQueue) run(ctx context.Context, l lane, admit func() error, hash fu
 		return err
 	}
 	defer q.leave(l, state)
+	ctx, cancel := context.WithTimeout(ctx, maxWait)
+	defer cancel()
 	if err := acquire(ctx, state.turn); err != nil {
 		return err
 	}

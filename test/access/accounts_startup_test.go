@@ -1,0 +1,32 @@
+package access
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
+	"github.com/rocketcycle/rocketcycle/internal/edge/server"
+	"github.com/rocketcycle/rocketcycle/pkg/accounts"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
+)
+
+func TestAccountsAreCheckedAtStartup(t *testing.T) {
+	t.Setenv(accounts.EnvKeyFile, "")
+	var app platform.Application
+	accounts.Add(&app, accounts.Config{})
+	authenticating := dispatch.Config{Authenticator: devtoken.New()}
+	for want, cfg := range map[string]server.Config{
+		"there is no key":              {Config: authenticating},
+		"set edge.auth.keys":           {DevelopmentDir: t.TempDir()},
+		"another issuer has that name": {Config: authenticating, DevelopmentDir: t.TempDir(), IssuerNames: []string{"account"}},
+	} {
+		s, err := server.New(cfg, app.Services...)
+		if err == nil {
+			s.Close()
+		}
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}
