@@ -149,7 +149,7 @@ func TestReservedSeatLeavesLiveList(t *testing.T) {
 	tickets := pb.NewTicketsServiceClient(c)
 	createSeats(t, tickets)
 	carol := accountstest.SignUp(t, p, accountstest.Form{Name: "carol"})
-	asCarol := pb.NewTicketsServiceClient(p.Clients().As(carol.Token).GRPC())
+	tickets = pb.NewTicketsServiceClient(p.Clients().As(carol.Token).GRPC())
 
 	reserved, done := false, errors.New("done")
 	err = watchSeats(ctx, c, func(seats []*pb.Seat) error {
@@ -160,7 +160,7 @@ func TestReservedSeatLeavesLiveList(t *testing.T) {
 		switch {
 		case !reserved && slices.Equal(ids, []string{"a2", "a1"}):
 			reserved = true
-			_, err := asCarol.Reserve(ctx, &pb.ReserveRequest{ShowId: "hamlet", Count: 1})
+			_, err := tickets.Reserve(ctx, &pb.ReserveRequest{ShowId: "hamlet", Count: 1})
 			return err
 		case reserved && slices.Equal(ids, []string{"a1"}):
 			return done
