@@ -233,7 +233,9 @@ func (s *server) reset(ctx context.Context, in *request) (*response, error) {
 	}
 	login := newLoginFor(in)
 	input.Login = login.hashes()
-	refund, err := s.hashAttempt(ctx, s.failures, lane{address: in.address}, func() { input.NewPasswordHash = hashPassword(in.NewPassword) })
+	refund, err := s.hashAttempt(ctx, s.failures, lane{address: in.address}, func() {
+		input.NewPasswordHash = hashPassword(in.NewPassword)
+	})
 	if err != nil {
 		return nil, err
 	}
