@@ -129,7 +129,7 @@ func (c Config) producer(more kafka.ConfigMap) *kafka.ConfigMap {
 		"queue.buffering.max.kbytes":   256 << 10,
 		"queue.buffering.max.messages": 1_000_000,
 		"retry.backoff.ms":             20,
-		"retry.backoff.max.ms":         1000,
+		"retry.backoff.max.ms":         250, // a new leader rejects the first attempts, and callers wait meanwhile
 		// Shrink the Go client's channels. They default to a million elements each, 24 MB that
 		// every garbage collection scans. This is safe: the produce channel is unused, and delivery
 		// reports wait in the library while the events channel is full.

@@ -35,7 +35,8 @@ func TestOnlyConnectionsToFencedBrokerEnd(t *testing.T) {
 		response := request.ResponseKind().(*kmsg.MetadataResponse)
 		response.Brokers = []kmsg.MetadataResponseBroker{{NodeID: 0, Host: live.IP.String(), Port: int32(live.Port)}}
 		if !fenced.Load() {
-			response.Brokers = append(response.Brokers, kmsg.MetadataResponseBroker{NodeID: 1, Host: "localhost", Port: int32(frozenAddr.Port)})
+			response.Brokers = append(response.Brokers,
+				kmsg.MetadataResponseBroker{NodeID: 1, Host: "localhost", Port: int32(frozenAddr.Port)})
 		}
 		lists.Add(1)
 		return response, nil, true
