@@ -217,7 +217,6 @@ func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Mo
 	// The same holds for the session. As long as that lasts, publishers wait for the process's acknowledgements.
 	last.supervise(watching, "member", n.member.KeepSession)
 	last.supervise(watching, "acknowledgements", n.member.Acknowledge)
-	last.supervise(watching, "broker watch", func(ctx context.Context) error { return kafka.DisconnectFenced(ctx, n.cfg.log()) })
 
 	c := &components{logger: n.cfg.Logger, failed: &n.failedTasks}
 	defer c.wait(n.member.Evicted(), 2*n.cfg.SessionTimeout)
@@ -229,6 +228,7 @@ func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Mo
 	front, stopFront := context.WithCancel(ctx)
 	defer stopFront()
 
+	c.supervise(core, "broker watch", func(ctx context.Context) error { return kafka.DisconnectFenced(ctx, n.cfg.log()) })
 	c.supervise(core, "lag detector", n.member.WatchLag)
 	c.supervise(core, "topic watch", n.member.WatchTopics)
 	c.Go(func() { n.peers.Gossip(front, n.localState()) })

@@ -86,7 +86,8 @@ func PrepareDeletion(ctx context.Context, log kafka.Config, names topology.Names
 		}
 	}
 	if len(running) > 0 {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "processes of platform %s are still running: %s; stop them first",
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"processes of platform %s are still running: %s; stop them first, or wait 30 s if they have crashed",
 			names.Platform, strings.Join(slices.Sorted(maps.Keys(running)), ", "))
 	}
 	return r, nil

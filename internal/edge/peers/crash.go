@@ -35,8 +35,8 @@ func (p *Peers) WatchCrashes(ctx context.Context, roles []string, suspect func(c
 	stops := map[string]context.CancelFunc{}
 	p.cluster.Follow(ctx, func(e cluster.Event) {
 		id := e.Node.ID
-		isWatched := func(role string) bool { return slices.Contains(roles, role) }
-		if e.Kind == cluster.Update || id == p.cluster.Self().ID || !slices.ContainsFunc(strings.Split(e.Node.Role, roleSeparator), isWatched) {
+		hasRole := slices.ContainsFunc(strings.Split(e.Node.Role, roleSeparator), func(r string) bool { return slices.Contains(roles, r) })
+		if e.Kind == cluster.Update || id == p.cluster.Self().ID || !hasRole {
 			return
 		}
 		if stop := stops[id]; stop != nil {
