@@ -121,7 +121,8 @@ func (a *arena) takeovers() (n int) {
 
 func (d *deployment) finish() {
 	d.load.stop()
-	d.t.Logf("MEASURED %s: slowest requests %v; %d takeovers", strings.TrimPrefix(d.t.Name(), "TestChaos/"), d.slowest, d.takeovers()-1)
+	d.t.Logf("MEASURED %s: slowest requests %v; %d takeovers or failed commits",
+		strings.TrimPrefix(d.t.Name(), "TestChaos/"), d.slowest, d.takeovers()-1)
 	var edges []*process
 	for _, h := range d.hosts {
 		edges = append(edges, h.process)
@@ -287,7 +288,9 @@ func (d *deployment) arrange(k *apachekafka.Cluster, c cluster, role brokerRole,
 		time.Sleep(time.Second)
 		return fmt.Errorf("%d partitions had another leader", len(wanted))
 	})
-	d.load.succeed(60) // the moves must not count as part of the fault
+	// The moves must not count as part of the fault.
+	d.load.succeed(60)
+	d.load.awaitRunning()
 	return int(victim) - 1
 }
 
