@@ -213,9 +213,9 @@ export class EdgeClient implements Transport {
     }
   }
 
-  /** Cancels all calls and subscriptions. Requests that were already sent may still take effect. */
-  close(): void {
-    this.#edges.close();
+  /** Cancels all calls and subscriptions, with the given error if any. Requests that were already sent may still take effect. */
+  close(reason?: EdgeError): void {
+    this.#edges.close(reason);
   }
 
   /** Implements Transport. */

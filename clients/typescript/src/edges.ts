@@ -31,7 +31,8 @@ export class Edges {
   /** The time before which no call opens another socket. */
   #nextSocketAt = 0;
   #at = 0;
-  #closed = false;
+  /** Why the client is closed, if it is. */
+  #closed: EdgeError | undefined;
 
   constructor(config: Config) {
     if (config.urls.length === 0) {
@@ -83,7 +84,7 @@ export class Edges {
   enter(signal: AbortSignal | undefined): Scope {
     const scope = new Scope(signal);
     if (this.#closed) {
-      scope.end(closedError());
+      scope.end(this.#closed);
     } else if (!scope.error) {
       this.#scopes.add(scope);
       scope.signal.addEventListener("abort", () => this.#scopes.delete(scope));
@@ -91,10 +92,10 @@ export class Edges {
     return scope;
   }
 
-  close(): void {
-    this.#closed = true;
-    this.#scopes.forEach((scope) => scope.end(closedError()));
-    this.#sockets.forEach((socket) => socket.close(closedError()));
+  close(reason = localError(Code.Canceled, "the client is closed")): void {
+    this.#closed = reason;
+    this.#scopes.forEach((scope) => scope.end(reason));
+    this.#sockets.forEach((socket) => socket.close(reason));
   }
 
   /** Closes the WebSockets that have received nothing since the cutoff, a time of Date.now. */
@@ -158,10 +159,6 @@ function rejectingTokens(given: Config["fetch"], tokens: Tokens): typeof fetch {
     }
     return response;
   };
-}
-
-function closedError(): EdgeError {
-  return localError(Code.Canceled, "the client is closed");
 }
 
 /** notify calls an application's callback. An exception is reported as uncaught, so that it cannot change a call's result. */

@@ -1,7 +1,8 @@
+import { createRegistry, fromJson, type JsonObject } from "@bufbuild/protobuf";
 import { durationMs } from "@bufbuild/protobuf/wkt";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { ErrorInfoSchema, RetryInfoSchema } from "./gen/google/rpc/error_details_pb.js";
-import type { Status } from "./gen/google/rpc/status_pb.js";
+import { type Status, StatusSchema } from "./gen/google/rpc/status_pb.js";
 import { Code as TxnCode, CodeSchema as TxnCodeSchema, type Error as TxnError } from "./gen/rkcy/v1/txn_pb.js";
 
 /** The reasons that are more specific than a code. Any other error from an edge has its code's name as the reason. */
@@ -18,11 +19,12 @@ export type Reason =
   | "SLOW_READER"
   | "TOO_MANY_IN_FLIGHT"
   | "TOO_MANY_SUBSCRIPTIONS"
+  | "USER_CHANGED"
   | (string & {});
 
 /** EdgeError is the error of every failed call. It is also a ConnectError. */
 export class EdgeError extends ConnectError {
-  /** The machine-readable reason. It is empty if the error did not come from an edge. */
+  /** The machine-readable reason. Except for USER_CHANGED, an error has one only if it came from an edge. */
   readonly reason: Reason;
   /** Details such as `txn_id`, `concern`, `key` and `field`. */
   readonly info: Readonly<Record<string, string>>;
@@ -92,6 +94,12 @@ export class CommittedError extends EdgeError {
 /** localError returns an error that did not come from an edge. */
 export function localError(code: Code, message: string, cause?: unknown): EdgeError {
   return new EdgeError(new ConnectError(message, code, undefined, undefined, cause));
+}
+
+/** userChangedError ends the calls of a client whose user has gone. Its code leaves a write that is in transit in doubt. */
+export function userChangedError(): EdgeError {
+  const info = { desc: ErrorInfoSchema, value: { reason: "USER_CHANGED" } };
+  return new EdgeError(new ConnectError("the user has logged in or out", Code.Canceled, undefined, [info]));
 }
 
 /**
@@ -192,4 +200,12 @@ export function fromStatus(status: Status, headers?: HeadersInit): ConnectError 
   const error = new ConnectError(status.message, status.code, headers);
   error.details = status.details.map(({ typeUrl, value }) => ({ type: typeUrl.slice(typeUrl.lastIndexOf("/") + 1), value }));
   return error;
+}
+
+/** fromJSON converts the body of an error from a plain HTTP route. It throws if the body is not in the edge's format. */
+export function fromJSON(body: unknown): ConnectError {
+  const registry = createRegistry(ErrorInfoSchema, RetryInfoSchema);
+  const { details = [], ...status } = body as { details?: JsonObject[] };
+  const known = details.filter((detail) => registry.getMessage(String(detail["@type"]).replace(/.*\//, "")));
+  return fromStatus(fromJson(StatusSchema, { ...status, details: known }, { registry, ignoreUnknownFields: true }));
 }

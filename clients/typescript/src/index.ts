@@ -1,4 +1,5 @@
 export { Code } from "@connectrpc/connect";
+export { Accounts, type AccountsConfig, type LoginSnapshot, type User } from "./accounts.js";
 export { EdgeClient, type ListQuery } from "./client.js";
 export type { Row } from "./concern.js";
 export type { Config } from "./config.js";

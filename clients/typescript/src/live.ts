@@ -232,7 +232,7 @@ export class Live<Snapshot extends Status> {
     this.#requested.forEach((resolve) => resolve());
     const closed = error.code === Code.Canceled && error.reason === "";
     // The user may no longer see what the subscription has delivered.
-    const revoked = error.code === Code.Unauthenticated || error.code === Code.PermissionDenied;
+    const revoked = error.code === Code.Unauthenticated || error.code === Code.PermissionDenied || error.reason === "USER_CHANGED";
     const { error: _, ...last } = revoked ? this.#loading : this.#snapshot;
     this.#publish((closed ? { ...last, state: "closed" } : { ...last, state: "failed", error }) as Snapshot);
     this.#scope.end();

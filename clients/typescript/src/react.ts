@@ -1,5 +1,6 @@
 import type { DescMessage, DescMethodUnary, MessageInitShape, MessageShape } from "@bufbuild/protobuf";
 import { useCallback, useEffect, useMemo, useRef, useSyncExternalStore } from "react";
+import type { Accounts, LoginSnapshot } from "./accounts.js";
 import type { EdgeClient } from "./client.js";
 import { type ConnectionSnapshot, idleConnection } from "./connection.js";
 import { type InstanceSnapshot, loadingInstance } from "./live-instance.js";
@@ -10,6 +11,14 @@ import { queryText } from "./query.js";
 import { snapshot as copy } from "./request.js";
 
 export type { InstanceSnapshot };
+
+/**
+ * useLogin returns the current user, and the client that acts for that user. Pass that client to the other hooks, which
+ * then start afresh when the user changes. To reset a component's own state too, give it `key={user?.id}`.
+ */
+export function useLogin(accounts: Accounts): LoginSnapshot {
+  return useSyncExternalStore(accounts.subscribe, accounts.snapshot);
+}
 
 /** useConnection returns whether the client is offline, and how many of its writes are waiting. */
 export function useConnection(edge: EdgeClient): ConnectionSnapshot {

@@ -132,8 +132,8 @@ export class Streams {
         }
         edges.reportRetry(error, edge);
         failures++;
-        // The expiry of a working stream's token is routine, and the consumer hears of it only if the next attempt fails.
-        if (!(renewable && received && failures === 1)) {
+        // The expiry of a token is routine, and the consumer hears of it only if the next attempt fails.
+        if (!(renewable && (received || token !== undefined) && failures === 1)) {
           announce(error);
           await scope.sleep(edges.delay(failures, error));
         }
