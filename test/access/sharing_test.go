@@ -198,26 +198,19 @@ func TestConcurrentCallersGetOnlyTheirOwnBoards(t *testing.T) {
 					t.Errorf("%s got the board of %.40q", name, response)
 				}
 			}
-			// Masking reads the caller's membership, for which the edge waits only 2 s. A busy machine can take longer.
-			var served atomic.Int64
-			testkit.Until(t, "five rounds of masked boards", func() bool {
+			for range 5 {
 				var wg sync.WaitGroup
 				for i, who := range callers {
 					wg.Go(func() {
 						c := boardCall("acme:unchecked")
 						st := w.send(t, protocols()[i%len(protocols())], who, c)
-						if st.Code() == codes.Unavailable {
-							return
-						}
-						served.Add(1)
 						if st.Err() != nil || who.sees(tenantMarker) && !c.has(who.markers[len(who.markers)-1]) {
 							t.Errorf("%s got %v: %q", who.label, st, &c.received)
 						}
 					})
 				}
 				wg.Wait()
-				return served.Load() >= int64(5*len(callers))
-			})
+			}
 			throws := map[string]bool{}
 			for _, response := range askAll("acme:dice") {
 				if throws[response[:12]] {

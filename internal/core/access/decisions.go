@@ -8,14 +8,12 @@ import (
 
 // Decisions lists the levels that an end user has had for the instances in a message. Nothing else about that user has affected
 // the filtered message, so another end user with the same levels can have it too.
-type Decisions struct {
-	instances []ruledInstance
-	levels    []byte
-}
+type Decisions struct{ list []decision }
 
-type ruledInstance struct {
+type decision struct {
 	rule     *Rule
 	instance proto.Message
+	level    Level
 }
 
 // FilterRecording is like FilterResolving, but also returns its decisions, which refer to parts of m.
@@ -28,19 +26,11 @@ func (rs *Rules) FilterRecording(c txn.Caller, resolve Resolver, m proto.Message
 	return m, v.decisions, nil
 }
 
-func (d *Decisions) add(rule *Rule, instance proto.Message, level Level) {
-	d.instances = append(d.instances, ruledInstance{rule, instance})
-	d.levels = append(d.levels, byte(level))
-}
-
-// Key returns a text that is equal for equal decisions about one message.
-func (d *Decisions) Key() string { return string(d.levels) }
-
 // HoldFor reports whether the end user c has the same levels. That costs far less than filtering the message.
 func (d *Decisions) HoldFor(c txn.Caller, resolve Resolver) (bool, error) {
-	for i, at := range d.instances {
+	for _, at := range d.list {
 		member, err := resolve.Caller(c, at.rule, at.instance)
-		if err != nil || at.rule.Level(member, at.instance) != Level(d.levels[i]) {
+		if err != nil || at.rule.Level(member, at.instance) != at.level {
 			return false, err
 		}
 	}

@@ -143,7 +143,7 @@ func (v viewer) levelOf(rule *Rule, instance proto.Message) Level {
 	}
 	level := rule.Level(v.Caller, instance)
 	if v.decisions != nil {
-		v.decisions.add(rule, instance, level)
+		v.decisions.list = append(v.decisions.list, decision{rule, instance, level})
 	}
 	return level
 }

@@ -30,14 +30,11 @@ func (v *visibility) mask(r *RequestCtx, resolve access.Resolver, response proto
 // on to its client.
 func (r *RequestCtx) needsRules() bool { return !r.Target.appliesRules && !r.Conn.tunneled }
 
-// resolverOf returns the resolver for the response of r, which may be nil. A write has committed by then, so its response
-// waits for a membership as long as the client does.
+// resolverOf returns the resolver for the response of r, which may be nil. Its transaction has succeeded by then, so the
+// response waits for a membership as long as the client does.
 func (v *visibility) resolverOf(ctx context.Context, r *RequestCtx) access.Resolver {
 	if r.resolve != nil {
 		return r.resolve
-	}
-	if r.Target.ReadOnly {
-		return v.members.Resolver(ctx)
 	}
 	return v.members.PatientResolver(ctx)
 }

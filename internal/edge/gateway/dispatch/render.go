@@ -45,10 +45,10 @@ type (
 		codec  frame.Codec
 		masked bool
 	}
-	// renderingKey has the rendering of that result after the decisions with the given key.
+	// renderingKey has the rendering of that result. If that has been masked, sum is the hash of what is left.
 	renderingKey struct {
 		resultKey
-		decisions string
+		sum [sha256.Size]byte
 	}
 	// jsonKey has the JSON of the message with the given type and hash.
 	jsonKey struct {
@@ -71,8 +71,8 @@ func (c *Invoker) render(r *RequestCtx, resolve access.Resolver, result *txn.Res
 	if err != nil {
 		return rendering{}, err
 	}
-	encode := func(m proto.Message, decisions string) (rendering, error) {
-		return txnsubmit.Memoize(memo, renderingKey{key, decisions}, func() (rendering, error) {
+	encode := func(m proto.Message, sum [sha256.Size]byte) (rendering, error) {
+		return txnsubmit.Memoize(memo, renderingKey{key, sum}, func() (rendering, error) {
 			return c.encode(key.codec, m, result.Version, hashed)
 		})
 	}
@@ -81,19 +81,28 @@ func (c *Invoker) render(r *RequestCtx, resolve access.Resolver, result *txn.Res
 		if err != nil {
 			return rendering{}, err
 		}
-		return encode(out, "")
+		return encode(out, [sha256.Size]byte{})
 	}
 
 	if last := shared.last.Load(); last != nil {
-		if same, err := last.decisions.HoldFor(caller, resolve); same || err != nil {
-			return last.rendering, err
+		same, err := last.decisions.HoldFor(caller, resolve)
+		if err != nil {
+			return rendering{}, err
+		}
+		if same {
+			return last.rendering, nil
 		}
 	}
 	out, decisions, err := c.visibility.rules.FilterRecording(caller, resolve, shared.message)
 	if err != nil {
 		return rendering{}, err
 	}
-	own, err := encode(out, decisions.Key())
+	// The list of decisions would not do as a key: the entries of a map are filtered in another order each time.
+	raw, err := codec.Marshal(out)
+	if err != nil {
+		return rendering{}, err
+	}
+	own, err := encode(out, sha256.Sum256(raw))
 	if err == nil {
 		shared.last.Store(&maskedRendering{own, decisions})
 	}
