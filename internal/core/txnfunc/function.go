@@ -138,7 +138,7 @@ func (s Set) Run(v *rkcyv1.Visit, host Host) Outcome {
 		return Outcome{State: Diverged, Err: t.errMissing(out.Err)}
 	}
 	// A failure ends the transaction at once, but the edge needs the roles of all sharers to know whose failure it is.
-	if out.State == Failed && txnstate.AwaitsSharers(v) {
+	if (out.State == Failed || out.State == Panicked) && txnstate.AwaitsSharers(v) {
 		return Outcome{State: Suspended}
 	}
 	if replay && (out.State == Returned || out.State == Failed) {

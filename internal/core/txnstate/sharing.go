@@ -98,7 +98,11 @@ func (a *Audience) roleIn(check *rkcyv1.RoleCheck, c txn.Caller) (role string, k
 }
 
 // MayHaveCaused reports whether the run might not have failed with err, which may be nil, if it had had no sharers. Their names
-// and roles count toward the size of the transaction.
-func (a *Audience) MayHaveCaused(err error) bool {
-	return err != nil && len(a.Sharers) > 0 && txn.AsError(err).Details[errdetail.LimitBytes] != ""
+// and roles count toward the size of the transaction, and a membership that cannot be loaded ends it.
+func (a *Audience) MayHaveCaused(err error, reads *rkcyv1.ReadSet) bool {
+	if err == nil || len(a.Sharers) == 0 {
+		return false
+	}
+	lacksSharer := func(check *rkcyv1.RoleCheck) bool { return len(check.GetSharers()) < len(a.Sharers) }
+	return txn.AsError(err).Details[errdetail.LimitBytes] != "" || slices.ContainsFunc(reads.GetRoles(), lacksSharer)
 }

@@ -77,7 +77,7 @@ func (q *query) run(ctx context.Context, payer *Watcher, why rkcyv1.LiveRun) (er
 	if err != nil {
 		return q.handleRefusal(payer, why, err)
 	}
-	if at.audience.MayHaveCaused(result.Failure) {
+	if at.audience.MayHaveCaused(result.Failure, reads) {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		q.makePersonal(at.caller)

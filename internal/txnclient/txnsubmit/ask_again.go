@@ -60,8 +60,17 @@ func (c *Client) askAgainLater(call *Call) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.waiting[call.id] == call {
-		call.repeats.timer = time.AfterFunc(firstRepeatPause<<len(call.repeats.ids), func() { c.askAgain(call) })
+		c.askAgainAfter(call, firstRepeatPause<<len(call.repeats.ids))
 	}
+}
+
+// askAgainAfter sets the time of the next copy of a waiting call. The caller holds c.mu.
+func (c *Client) askAgainAfter(call *Call, d time.Duration) {
+	if call.repeats.timer == nil {
+		call.repeats.timer = time.AfterFunc(d, func() { c.askAgain(call) })
+		return
+	}
+	call.repeats.timer.Reset(d)
 }
 
 // askAgain sends a copy of a call's request. The earlier ones stay valid, and the first response finishes the call.

@@ -21,11 +21,14 @@ import (
 //	                                            └────────────────┘└► sent
 //
 // A held call is in Client.waiting like any other, with a complete request that has not been sent. Its deadline, its
-// cancellation and the shutdown therefore end it as usual, and concern no other call.
+// cancellation and the shutdown therefore end it as usual, and concern no other call. If it waits for too long, it asks
+// again as if its own request had been lost, and takes the first response.
 
 const (
 	// maxHold limits the time for which a call is held. The run ahead may have been lost, or be waiting for the database.
 	maxHold = 200 * time.Millisecond
+	// maxPatience limits the time after which a held call asks for itself too. A shared run that was lost asks again before that.
+	maxPatience = 2 * firstRepeatPause
 	// maxPauseRatio limits the pause after a shared run, as a multiple of the worker's time for it. A crowd of readers
 	// thus leaves four fifths of the worker to the writers.
 	maxPauseRatio = 4
@@ -118,6 +121,9 @@ func (c *Client) hold(call *Call, key readKey) {
 		if len(g.held) == 1 && g.ahead != nil { // during a pause, the timer is set already
 			c.advanceAfter(g, maxHold)
 		}
+		// The call may have no time for the pause, and its run may hang on an instance that only another caller needs.
+		timeout := time.Duration(call.txn().GetDeadlineMs()-call.txn().GetSubmitTimeMs()) * time.Millisecond
+		c.askAgainAfter(call, min(timeout/2, maxPatience))
 	}
 }
 
@@ -183,6 +189,7 @@ func (c *Client) newRun(g *readGroup, calls []*Call) *Call {
 	}
 	id, request := txn.NewID(), *leader.repeats.request
 	request.Visit = request.Visit.CloneVT()
+	request.Visit.CutNumber = c.cutNumber.Load() // a rider may have seen a later cut than the leader
 	t := request.Visit.Txn
 	t.Id, t.Live, t.Sharers = id[:], rkcyv1.LiveRun_LIVE_RUN_ONCE, run.audience.Sharers
 	request.Size = sizeInRecord(request.Visit)
@@ -193,7 +200,7 @@ func (c *Client) newRun(g *readGroup, calls []*Call) *Call {
 	return &run.Call
 }
 
-// txn and caller describe a call whose request has not been sent.
+// txn and caller describe a call that may be held, or a shared run.
 func (call *Call) txn() *rkcyv1.Transaction { return call.repeats.request.Visit.GetTxn() }
 
 func (call *Call) caller() txn.Caller { return txnstate.CallerOf(call.txn()) }
@@ -201,8 +208,8 @@ func (call *Call) caller() txn.Caller { return txnstate.CallerOf(call.txn()) }
 // send sends the requests of calls that Start has not sent.
 func (c *Client) send(calls ...*Call) {
 	for _, call := range calls {
-		call.repeats.request.Visit.CutNumber = c.cutNumber.Load()
-		c.cfg.Queue.Add(context.Background(), call.repeats.request, call)
+		request := *call.repeats.request // the queue modifies it, and askAgain may be reading the original
+		c.cfg.Queue.Add(context.Background(), &request, call)
 	}
 	c.Flush()
 }
@@ -214,7 +221,7 @@ func (run *sharedRun) Finished(result txn.Result, err error) { go run.finish(res
 func (run *sharedRun) finish(result txn.Result, err error) {
 	c, reads := run.client, run.response.GetReads()
 	// A refusal or a timeout says nothing about the function. It may be due to the leader's budget, or to a sharer's membership.
-	isOutcome := reads != nil && !txnstate.MayRunAgain(run.response.GetError()) && !run.audience.MayHaveCaused(err)
+	isOutcome := reads != nil && !txnstate.MayRunAgain(run.response.GetError()) && !run.audience.MayHaveCaused(err, reads)
 
 	c.mu.Lock()
 	var served, missed []*Call
@@ -265,8 +272,10 @@ func (run *sharedRun) retry(missed []*Call, isOutcome, isPersonal bool) (next []
 		if !isOutcome || run.audience.Invited(caller) {
 			call.sharing.misses++
 		}
-		// The leader of a refused run must not lead the next, and finds out by itself whether it was the cause.
-		if isPersonal || call.sharing.misses >= maxMisses || caller == run.audience.Leader {
+		// The leader of a refused run must not lead the next, and finds out by itself whether it was the cause. Anonymous
+		// users are all the same txn.Caller, but each address has its own budget.
+		hasLed := caller == run.audience.Leader && call.txn().GetCaller() == run.txn().GetCaller()
+		if isPersonal || call.sharing.misses >= maxMisses || hasLed {
 			next = append(next, call)
 			continue
 		}
@@ -284,10 +293,11 @@ func (run *sharedRun) end(pause time.Duration, isPersonal bool) {
 	c, g := run.client, run.group
 	var unheld []*Call
 	c.mu.Lock()
-	if isPersonal && g != nil && g.ahead == &run.Call { // holding its calls would only delay them
+	// Holding the calls of a personal function would only delay them. If it is slow, a later run has taken this one's place.
+	if isPersonal && g != nil && c.groups[g.key] == g {
 		unheld = c.stillWaiting(g.held)
-		g.held, g.personal = nil, true
-		pause = personalTime
+		g.ahead, g.held, g.personal = nil, nil, true
+		c.advanceAfter(g, personalTime)
 	}
 	c.release(g, &run.Call, pause)
 	c.mu.Unlock()

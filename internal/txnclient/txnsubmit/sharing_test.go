@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -80,6 +81,10 @@ func (r readers) runs(want int) (sent []*rkcyv1.Transaction) {
 		r.t.Fatalf("got %d runs, want %d: %v", len(sent), want, sent)
 	}
 	return sent
+}
+
+func (r readers) fail(run *rkcyv1.Transaction, err *txn.Error, reads *rkcyv1.ReadSet) {
+	deliver(r.t, r.client, &rkcyv1.Response{TxnId: run.GetId(), Edge: 7, Error: txnstate.ErrorToProto(err), Reads: reads})
 }
 
 func (r readers) respond(run *rkcyv1.Transaction, value string, reads *rkcyv1.ReadSet) {
@@ -155,7 +160,7 @@ func TestLostRunHoldsNobodyForLong(t *testing.T) {
 
 func TestSharedRunOutlastsItsLeaderAndImpatientRiders(t *testing.T) {
 	withReaders(t, func(t *testing.T, r readers) {
-		hasty, stop := context.WithTimeout(r.as("ann"), time.Millisecond)
+		hasty, stop := context.WithTimeout(r.as("ann"), 10*time.Millisecond)
 		defer stop()
 		patient, leave := context.WithTimeout(r.as("bob"), 40*time.Second)
 		defer leave()
@@ -164,7 +169,7 @@ func TestSharedRunOutlastsItsLeaderAndImpatientRiders(t *testing.T) {
 			t.Errorf("the run has the deadline of %s", run.GetCallerName())
 		}
 		leave()
-		time.Sleep(2 * time.Millisecond)
+		time.Sleep(20 * time.Millisecond)
 		r.respond(run, "new", &rkcyv1.ReadSet{})
 		r.want(calls, errcode.Name(errcode.DeadlineExceeded), errcode.Name(errcode.Cancelled), "new")
 	})
@@ -172,13 +177,16 @@ func TestSharedRunOutlastsItsLeaderAndImpatientRiders(t *testing.T) {
 
 func TestRefusedRunFailsNoRider(t *testing.T) {
 	tooLarge := txn.Errorf(errcode.InvalidArgument, "too large").With(errdetail.LimitBytes, "1")
-	for _, refusal := range []*txn.Error{budget.Exhausted(time.Second), tooLarge} {
-		withReaders(t, func(t *testing.T, r readers) {
+	damaged := txn.Errorf(errcode.DataLoss, "the row of a sharer's membership is damaged")
+	for refusal, reads := range map[*txn.Error]*rkcyv1.ReadSet{
+		budget.Exhausted(time.Second): {},
+		tooLarge:                      {},
+		damaged:                       {Roles: []*rkcyv1.RoleCheck{{Tenant: "acme", Role: "VIEWER"}}},
+	} {
+		withReaders(t, func(_ *testing.T, r readers) {
 			run, calls := r.crowd(r.as("ann"), r.as("bob"), r.as("cat"))
 			for range maxMisses { // each time, the leader goes on by itself
-				deliver(t, r.client, &rkcyv1.Response{
-					TxnId: run.GetId(), Edge: 7, Error: txnstate.ErrorToProto(refusal), Reads: &rkcyv1.ReadSet{},
-				})
+				r.fail(run, refusal, reads)
 				for _, next := range r.runs(2) {
 					if txnstate.IsLive(next) {
 						run = next
@@ -190,6 +198,65 @@ func TestRefusedRunFailsNoRider(t *testing.T) {
 			r.want(calls, "ann", "bob", "cat")
 		})
 	}
+}
+
+func TestRefusalOfOneAddressLeavesAnonymousRidersTogether(t *testing.T) {
+	withReaders(t, func(t *testing.T, r readers) {
+		from := func(address string) context.Context {
+			ctx := txn.WithCaller(t.Context(), txn.Caller{ID: txnctx.AnonymousID, EndUser: true})
+			return txnctx.WithRequest(ctx, "Map", txnctx.AnonymousID+":"+address)
+		}
+		r.read(from("first"))
+		lone := r.runs(1)[0]
+		calls := []<-chan string{r.read(from("a")), r.read(from("b")), r.read(from("c"))}
+		r.respond(lone, "old", nil)
+		r.fail(r.runs(1)[0], budget.Exhausted(time.Second), &rkcyv1.ReadSet{})
+		for _, run := range r.runs(2) {
+			r.respond(run, "new", &rkcyv1.ReadSet{})
+		}
+		r.want(calls, "new", "new", "new")
+	})
+}
+
+// The function may be personal, and the leader's instance locked, or in a partition without an owner.
+func TestRunThatHangsFailsNoRider(t *testing.T) {
+	withReaders(t, func(_ *testing.T, r readers) {
+		run, calls := r.crowd(r.as("mallory"), r.as("ann"))
+		time.Sleep(maxPatience)
+		for _, again := range r.runs(3) { // one is a copy of the shared run
+			if again.GetCallerName() == "ann" {
+				r.respond(again, "ann", nil)
+			}
+		}
+		r.respond(run, "mallory", &rkcyv1.ReadSet{Caller: true})
+		r.want(calls, "mallory", "ann")
+	})
+}
+
+func TestCallIsNotHeldUntilItsDeadline(t *testing.T) {
+	withReaders(t, func(_ *testing.T, r readers) {
+		r.read(r.as("ann"))
+		r.runs(1)
+		hasty, stop := context.WithTimeout(r.as("bob"), maxHold/2)
+		defer stop()
+		bob := r.read(hasty)
+		time.Sleep(maxHold / 4)
+		r.respondWithNames(1)
+		r.want([]<-chan string{bob}, "bob")
+	})
+}
+
+func TestSlowFunctionIsFoundToBePersonal(t *testing.T) {
+	withReaders(t, func(_ *testing.T, r readers) {
+		run, _ := r.crowd(r.as("ann"), r.as("bob"))
+		r.read(r.as("cat"))
+		time.Sleep(maxHold)
+		r.runs(1) // the group no longer waits for the shared run
+		r.respond(run, "ann", &rkcyv1.ReadSet{Caller: true})
+		r.respondWithNames(1)
+		r.read(r.as("dan"))
+		r.respondWithNames(1) // it was not held
+	})
 }
 
 func TestPersonalFunctionRunsOnceForEachCall(t *testing.T) {
