@@ -129,6 +129,10 @@ func Parse(message protoreflect.MessageDescriptor, v *rkcyv1.Visibility) (*Rule,
 	if len(p.errs) == 0 && !r.Declared() { // a misspelled field would otherwise be reported twice
 		p.errorf("visibility shows no instance to any end user; set public, owner, tenant or custom, or remove the option")
 	}
+	if HasSecret(message) { // end users get no masks, and a private field is shown to its owner
+		p.errorf("visibility would show the secret field of %s to end users; move that field to a Concern without visibility",
+			message.Name())
+	}
 	if r.Anonymous && (!r.Public || r.Tenant != nil) {
 		p.errorf("visibility.anonymous shows nothing, because an anonymous user owns no instance and has no tenant; " +
 			"set public without tenant")

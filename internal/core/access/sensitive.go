@@ -43,7 +43,7 @@ func HasSecret(d protoreflect.MessageDescriptor) bool { return protowalk.HasFiel
 
 // Masks is like the function Masks for the rule's instances, which stay masked in spite of a reveal if they have a secret.
 func (r *Rule) Masks(ctx context.Context) bool {
-	return Masks(ctx) || r.secret && !CallerFrom(ctx).EndUser
+	return Masks(ctx) || r.secret
 }
 
 // CanBeSensitive reports whether a message of type d can hold a sensitive field, also within an Any.

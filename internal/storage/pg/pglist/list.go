@@ -225,7 +225,7 @@ func Compile(t *pgtable.Table, in Request) (*Query, error) {
 		return nil, err
 	}
 	// A filter on a secret would reveal it, one comparison at a time.
-	if in.Masked || access.HasSecret(t.Mapping.New().ProtoReflect().Descriptor()) && !in.Caller.EndUser {
+	if in.Masked || access.HasSecret(t.Mapping.New().ProtoReflect().Descriptor()) {
 		if err := q.checkSensitive(); err != nil {
 			return nil, err
 		}
