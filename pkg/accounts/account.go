@@ -198,15 +198,22 @@ func moveLast[T comparable](list []T, item T) []T {
 
 func keepLast[T any](list []T, n int) []T { return list[max(len(list)-n, 0):] }
 
-// validator keeps a direct edit, as in the portal, from locking a user out without revoking the user's access tokens.
+// validator keeps a direct edit, as in the portal, from bypassing the rules of the routes.
 type validator struct{}
 
-// ValidateUpdate refuses to disable an account that has logins.
-func (validator) ValidateUpdate(_ concern.Context, _, after *pb.UserAccount) error {
+// ValidateUpdate refuses to disable an account that has logins, whose access tokens would stay valid. It also checks a new
+// address or name.
+func (validator) ValidateUpdate(_ concern.Context, before, after *pb.UserAccount) error {
 	if after.GetDisabled() && len(after.GetLogins()) > 0 {
 		return errHasLogins("POST /auth/accounts/" + after.GetId() + ":disable")
 	}
-	return nil
+	if before.GetEmail() == after.GetEmail() && before.GetName() == after.GetName() {
+		return nil
+	}
+	if before.GetEmail() != after.GetEmail() && after.GetEmailConfirmed() {
+		return errInvalid("email_confirmed", "nobody has confirmed the new address; set email_confirmed to false in the same edit")
+	}
+	return checkIdentifiers(after.GetEmail(), after.GetName())
 }
 
 // ValidateDelete refuses to delete an account that has logins.

@@ -46,7 +46,7 @@ type User struct {
 	Email string `json:"email"`
 	// Name is the name with which the user can log in, or empty.
 	Name string `json:"name"`
-	// EmailConfirmed is true if the user has followed a link that was sent to Email. Until then, anyone may have typed it.
+	// EmailConfirmed is true if the user has shown that Email is theirs, with a link. Until then, anyone may have typed it.
 	EmailConfirmed bool `json:"email_confirmed"`
 	// Disabled is true if the user cannot log in.
 	Disabled bool `json:"-"`

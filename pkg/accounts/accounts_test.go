@@ -12,12 +12,14 @@ import (
 
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/accounts"
 	"github.com/rocketcycle/rocketcycle/pkg/accounts/accountstest"
 	pb "github.com/rocketcycle/rocketcycle/pkg/accounts/internal/proto/rkcy/accounts/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 const (
@@ -48,6 +50,7 @@ func TestAccounts(t *testing.T) {
 		{"ChangePassword", testChangePassword},
 		{"DisableAndDelete", testDisableAndDelete},
 		{"Links", testLinks},
+		{"AddressOfAStranger", testAddressOfAStranger},
 		{"MailFlood", testMailFlood},
 		{"Guesses", testGuesses},
 		{"CorrectLoginsNeverCount", testCorrectLoginsNeverCount},
@@ -95,13 +98,18 @@ func testIdentifiers(t *testing.T, f fixture) {
 	for _, bad := range []fields{
 		{}, {"email": "ann"}, {"email": "Ann <a@example.com>"}, {"email": "a@example.com\r\nBcc: b@example.com"},
 		{"name": "ann＠example.com"}, {"name": "an\u200bn"}, {"name": "a\x00"}, {"name": strings.Repeat("\ufdfa", 60)},
-		{"name": "bob", "hint": "my dog"},
+		{"name": "bob", "hint": "my dog"}, {"name": "zoë\u3164"}, {"name": "\u2800"},
+		// Each of these has the normal form of another mailbox, or is delivered to one.
+		{"email": "ｂob@example.com"}, {"email": "\u212aim@example.com"}, {"email": "bob@straße.example"},
+		{"email": "eve%evil.example@example.com"}, {"email": "=?utf-8?q?eve=40evil.example=3e?=@example.com"}, {"email": "a@[10.0.0.1]"},
 	} {
 		bad["password"] = password
 		f.post(t, "/auth/signup", bad).want(t, invalid)
 	}
-	if unknown, wrong := f.logIn(t, "nobody", password), f.logIn(t, "zoë", password); unknown.text != wrong.text {
-		t.Errorf("an unknown name gets %s, and a wrong password %s", unknown.text, wrong.text)
+	f.post(t, "/auth/signup", fields{"email": "Jörg.O'Neil+a@müller.example", "password": password}).want(t, ok)
+	unknown, wrong := f.logIn(t, "nobody", password), f.logIn(t, "zoë", password)
+	if unknown.text != wrong.text || len(unknown.header) != len(wrong.header) {
+		t.Errorf("an unknown name gets %v, and a wrong password %v", unknown, wrong)
 	}
 }
 
@@ -125,8 +133,10 @@ func testPasswords(t *testing.T, f fixture) {
 func testSignUpHook(t *testing.T, f fixture) {
 	form := fields{"name": "invited", "password": password, "details": fields{"invitation": "forged"}}
 	f.post(t, "/auth/signup", form).want(t, forbidden, "the invitation is forged")
-	form["details"] = fields{"repeated": password}
-	f.post(t, "/auth/signup", form).want(t, invalid, "details")
+	for _, leak := range []fields{{"repeated": password}, {"repeated": password + " "}, {"confirmPassword": "correct hrose battery"}} {
+		form["details"] = leak
+		f.post(t, "/auth/signup", form).want(t, invalid, "the details are recorded")
+	}
 	f.signUp(t, "invited") // the refusals have left no account
 }
 
@@ -251,6 +261,11 @@ func testChangePassword(t *testing.T, f fixture) {
 	f.whoAmI(t, changed.Access).want(t, ok)
 	f.logIn(t, "change", password).want(t, forbidden)
 	f.logIn(t, "change", next).want(t, ok)
+	// A copy of the old device token cannot lock the owner's device out.
+	for range 10 {
+		f.from(t, 100).post(t, "/auth/login", fields{"name": "change", "password": password, "device_token": owner.Device})
+	}
+	f.post(t, "/auth/login", changed.with(fields{"name": "change", "password": next})).want(t, ok)
 }
 
 func testDisableAndDelete(t *testing.T, f fixture) {
@@ -284,6 +299,11 @@ func testDisableAndDelete(t *testing.T, f fixture) {
 	debtor := f.signUp(t, "debtor")
 	f.post(t, "/auth/delete-account", debtor.with(fields{"password": password})).want(t, invalid, "pay first")
 	f.whoAmI(t, debtor.Access).want(t, ok)
+	explained := f.post(t, "/rkcy.accounts.v1.AccountService/Delete", fields{"id": debtor.User.ID},
+		"Authorization", f.admin(), "Rkcy-Explain", "true", "Rkcy-Reveal", "a test").want(t, http.StatusConflict, "password_hash")
+	if strings.Contains(explained.text, "argon2") {
+		t.Errorf("an explanation has a hash: %s", explained.text)
+	}
 }
 
 func testLinks(t *testing.T, f fixture) {
@@ -291,12 +311,12 @@ func testLinks(t *testing.T, f fixture) {
 	login := f.post(t, "/auth/signup", fields{"email": address, "password": password}).want(t, ok, `"email_confirmed":false`)
 	expired := f.link(t, address, "confirm")
 	f.clock.Advance(24 * time.Hour)
-	f.post(t, "/auth/confirm", fields{"token": expired}).want(t, forbidden, "INVALID_LINK")
+	f.post(t, "/auth/confirm", login.with(fields{"token": expired})).want(t, forbidden, "INVALID_LINK")
 	f.post(t, "/auth/send-confirmation", login.with(nil)).want(t, ok)
 	confirmation := f.link(t, address, "confirm")
 	f.post(t, "/auth/reset", fields{"token": confirmation, "new_password": next}).want(t, forbidden, "INVALID_LINK")
-	f.post(t, "/auth/confirm", fields{"token": confirmation}).want(t, ok)
-	f.post(t, "/auth/confirm", fields{"token": confirmation}).want(t, forbidden)
+	f.post(t, "/auth/confirm", login.with(fields{"token": confirmation})).want(t, ok)
+	f.post(t, "/auth/confirm", login.with(fields{"token": confirmation})).want(t, forbidden)
 
 	// Another mailbox has the same normal form, but the link goes to the stored address.
 	known := f.post(t, "/auth/send-reset", fields{"email": "straße@example.com"}).want(t, ok)
@@ -315,6 +335,40 @@ func testLinks(t *testing.T, f fixture) {
 	f.post(t, "/auth/reset", fields{"token": reset, "new_password": password}).want(t, forbidden)
 	f.wantEnded(t, login)
 	f.logIn(t, address, next).want(t, ok)
+}
+
+func testAddressOfAStranger(t *testing.T, f fixture) {
+	const address = "victim@example.com"
+	attacker := f.post(t, "/auth/signup", fields{"email": address, "password": password}).want(t, ok)
+	// The victim opens the link: without a login, with that of another account, and with a forged one.
+	click := fields{"token": f.link(t, address, "confirm")}
+	f.post(t, "/auth/confirm", click).want(t, unauthorized, "log in")
+	f.post(t, "/auth/confirm", f.signUp(t, "victim").with(click)).want(t, forbidden, "INVALID_LINK")
+	forged := reply{Refresh: attacker.Refresh[:36] + strings.Repeat("."+strings.Repeat("A", 26), 2)}
+	f.post(t, "/auth/confirm", forged.with(click)).want(t, unauthorized)
+	f.refresh(t, attacker.Refresh).want(t, ok, `"email_confirmed":false`)
+
+	// The attacker cannot use up the mails with which the victim would take the account over.
+	f.post(t, "/auth/send-confirmation", attacker.with(nil)).want(t, ok)
+	f.link(t, address, "confirm")
+	for range 8 {
+		f.post(t, "/auth/send-confirmation", attacker.with(nil)).want(t, ok)
+	}
+	f.post(t, "/auth/send-reset", fields{"email": address}).want(t, ok)
+	reset := fields{"token": f.link(t, address, "reset"), "new_password": "the victim's password"}
+	f.post(t, "/auth/reset", reset).want(t, ok, `"email_confirmed":true`)
+	f.wantEnded(t, attacker)
+
+	// Nor does an edit in the portal yield an address that is confirmed, or that a sign-up would refuse.
+	edited := &pb.UserAccount{Id: attacker.Refresh[:36], Email: "typo@example.com", Name: "a@example.com"}
+	for _, paths := range [][]string{{"email"}, {"name"}} {
+		if _, err := txn.Do(t.Context(), f, pb.UserAccountUpdate(edited, paths...)); txn.CodeOf(err) != errcode.InvalidArgument {
+			t.Errorf("an edit of %s: %v", paths, err)
+		}
+	}
+	if _, err := txn.Do(t.Context(), f, pb.UserAccountUpdate(edited, "email", "email_confirmed")); err != nil {
+		t.Error(err)
+	}
 }
 
 func testMailFlood(t *testing.T, f fixture) {
@@ -396,6 +450,14 @@ func testCorrectLoginsNeverCount(t *testing.T, f fixture) {
 	}
 	f.clock.Advance(12 * time.Minute)
 	testkit.Until(t, "the old pages are deleted", func() bool { return len(f.Committed(pb.RevocationPageConcern)) == 1 })
+}
+
+func TestSecretCannotBeVisibleToEndUsers(t *testing.T) {
+	for _, v := range []*rkcyv1.Visibility{{Public: true}, {Owner: []string{"id"}, Private: []string{"password_hash"}}} {
+		if _, err := access.Parse(new(pb.UserAccount).ProtoReflect().Descriptor(), v); err == nil || !strings.Contains(err.Error(), "secret") {
+			t.Errorf("%v: %v", v, err)
+		}
+	}
 }
 
 func TestLimitsOfAnAddress(t *testing.T) {

@@ -212,17 +212,17 @@ func (functions) logOut(tx txn.Tx, in *pb.LogOutInput) (*pb.Outcome, error) {
 func (functions) addLink(tx txn.Tx, in *pb.MailInput) (*pb.Outcome, error) {
 	var a *account
 	var err error
-	lifetime := resetLifetime
+	lifetime, limit := resetLifetime, resetRate()
 	if in.GetPurpose() == pb.Link_RESET {
 		a, err = findAccount(tx, in.GetEmail(), "")
 	} else {
-		lifetime = confirmLifetime
+		lifetime, limit = confirmLifetime, confirmRate()
 		a, err = readAccount(tx, in.GetAccount())
 	}
 	if err != nil {
 		return refuseIfMissing(err, pb.Outcome_NONE)
 	}
-	mails := storedBucket{mailRate(), &a.MailsFullAt}
+	mails := storedBucket{limit, &a.MailsFullAt}
 	needless := in.GetPurpose() == pb.Link_CONFIRM && a.GetEmailConfirmed()
 	if a.GetEmail() == "" || a.GetDisabled() || needless || mails.wait(tx.Now()) > 0 {
 		return &pb.Outcome{}, nil

@@ -6,17 +6,23 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"golang.org/x/text/unicode/norm"
+
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 )
 
 const (
 	maxEmailBytes = 254
 	maxNameLength = 64
+	blankBraille  = '\u2800'
 )
 
 // isPlain reports whether text can be shown as it is, and whether its normal form can be a key.
 func isPlain(text string) bool {
-	hidden := func(r rune) bool { return !unicode.IsPrint(r) }
+	// Some letters and symbols are blank, so a name with one of them would look like another user's.
+	hidden := func(r rune) bool {
+		return !unicode.IsPrint(r) || unicode.Is(unicode.Other_Default_Ignorable_Code_Point, r) || r == blankBraille
+	}
 	return !strings.ContainsFunc(text, hidden) && max(len(text), len(concern.Normalize(text))) <= maxEmailBytes
 }
 
@@ -25,19 +31,30 @@ func isEmail(text string) bool {
 	return err == nil && parsed.Address == text && isPlain(text) // the parser also accepts a display name
 }
 
+// isUnambiguous reports whether mail to a valid address goes to the mailbox that its normal form names.
+func isUnambiguous(email string) bool {
+	// Otherwise "ａnn@example.com" would take Ann's address for good, because no link would reach her.
+	isNormal := norm.NFKC.IsNormalString(email) && concern.Normalize(email) == strings.ToLower(email)
+	// Mail software may take these for a route or an encoded word, and let a stranger confirm an address in any domain.
+	isRouted := strings.ContainsAny(email, "%![") || strings.Contains(email, "=?")
+	return isNormal && !isRouted
+}
+
 // isName reports whether text is a valid name. No name looks like an address, so one field of a form can take either.
 func isName(text string) bool {
 	return text != "" && utf8.RuneCountInString(text) <= maxNameLength && isPlain(text) &&
 		!strings.Contains(concern.Normalize(text), "@")
 }
 
-// checkIdentifiers returns an error unless a new account has a valid address, a valid name, or both.
+// checkIdentifiers returns an error unless an account has a valid address, a valid name, or both.
 func checkIdentifiers(email, name string) error {
 	switch {
 	case email == "" && name == "":
 		return errInvalid("email", "an account needs an e-mail address or a name")
 	case email != "" && !isEmail(email):
 		return errInvalid("email", "this is not a valid e-mail address")
+	case email != "" && !isUnambiguous(email):
+		return errInvalid("email", "this e-mail address has a character that could be mistaken for another; write it in plain letters")
 	case name != "" && !isName(name):
 		return errInvalid("name", "a name must have at most %d visible characters, and no @", maxNameLength)
 	}

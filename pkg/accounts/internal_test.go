@@ -73,6 +73,15 @@ func TestCommonPasswordsAreRefused(t *testing.T) {
 	if n < 3000 {
 		t.Errorf("the list has only %d passwords that are long enough", n)
 	}
+	// These are common too, but on none of the lists.
+	for _, password := range []string{
+		"987654321", "0987654321", "123123123", "12341234", "12121212", "19871987", "abcdefgh", "lkjhgfdsa", "PasswordPassword",
+		"29021996", "12251990", "19901225",
+	} {
+		if checkNewPassword("password", password) == nil {
+			t.Errorf("%q is accepted", password)
+		}
+	}
 }
 
 func TestHashNamesItsParameters(t *testing.T) {
@@ -117,6 +126,34 @@ func TestFloodDelaysOtherLanesLittle(t *testing.T) {
 			t.Errorf("%d requests and %d lanes are left", q.waiting, len(q.lanes))
 		}
 	})
+}
+
+// newAccountRunner answers every request for a link as if a new account had just signed up with its address.
+type newAccountRunner struct{ email string }
+
+func (r *newAccountRunner) Run(context.Context, txn.Step) (*txn.Result, error) {
+	value, err := proto.Marshal(&pb.Outcome{User: &pb.User{Email: r.email}})
+	return &txn.Result{Value: value}, err
+}
+
+func TestManyAccountsCannotFloodAMailbox(t *testing.T) {
+	runner, sent, now := &newAccountRunner{}, 0, time.Now()
+	m := newMailer(service.Host{Runner: runner, Now: func() time.Time { return now }}, Config{Send: func(context.Context, Mail) error {
+		sent++
+		return nil
+	}})
+	for _, purpose := range []pb.Link_Purpose{pb.Link_CONFIRM, pb.Link_RESET} {
+		for _, address := range []string{"Ann+N@example.com", "ann@example.com", "bob@example.com"} {
+			sent = 0
+			for n := range 100 {
+				runner.email = strings.Replace(address, "N", fmt.Sprint(n), 1)
+				_ = m.deliver(t.Context(), &pb.MailInput{Purpose: purpose})
+			}
+			if sent != mailboxRate().burst {
+				t.Errorf("%s has got %d links to %s", address, sent, purpose)
+			}
+		}
+	}
 }
 
 // pageRunner answers every read with one page, unless that is nil.

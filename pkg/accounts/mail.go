@@ -8,6 +8,7 @@ import (
 	"time"
 
 	pb "github.com/rocketcycle/rocketcycle/pkg/accounts/internal/proto/rkcy/accounts/v1"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -26,6 +27,22 @@ type mailer struct {
 	send    func(context.Context, Mail) error
 	linkURL string
 	backlog chan *pb.MailInput
+	// mailboxes has a bucket for each result of mailboxOf.
+	mailboxes *addressLimit
+}
+
+func newMailer(host service.Host, c Config) *mailer {
+	return &mailer{
+		host: host, send: c.Send, linkURL: c.LinkURL, backlog: make(chan *pb.MailInput, mailBacklog),
+		mailboxes: newAddressLimit(mailboxRate(), host.Now),
+	}
+}
+
+// mailboxOf returns the bucket of a mail. "ann+1@" and "ann+2@" share one, but cannot use up that of "ann@".
+func mailboxOf(purpose pb.Link_Purpose, email string) string {
+	local, domain, _ := strings.Cut(concern.Normalize(email), "@")
+	name, _, tagged := strings.Cut(local, "+")
+	return fmt.Sprint(purpose, " ", name, "@", domain, " ", tagged)
 }
 
 func (m *mailer) inDevelopment() bool { return m.host.DevelopmentDir != "" }
@@ -64,6 +81,10 @@ func (m *mailer) deliver(ctx context.Context, in *pb.MailInput) error {
 	out, err := txn.Do(ctx, m.host.Runner, stepOf(mailFunction, in))
 	if err != nil || out.GetUser() == nil {
 		return err
+	}
+	// The limit of an account does not stop someone who creates many for one mailbox, or deletes one and signs up again.
+	if user := out.GetUser(); !user.GetEmailConfirmed() && m.mailboxes.take(mailboxOf(in.GetPurpose(), user.GetEmail())) != nil {
+		return fmt.Errorf("user %s: too many accounts have sent mail to the same mailbox", user.GetId())
 	}
 	// Browsers send a fragment to no server, so the token stays out of access logs and Referer headers.
 	link := fmt.Sprintf("%s#%s=%s.%s", m.linkURL, strings.ToLower(in.GetPurpose().String()), keyOf(out.GetUser().GetId()), secret)

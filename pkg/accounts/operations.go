@@ -16,16 +16,16 @@ import (
 // This file has one method for each route. See docs/reference/accounts.md.
 
 func (s *server) signUp(ctx context.Context, in *request) (*response, error) {
-	login := newLoginFor(in)
+	login := newLoginOn(in.DeviceToken)
 	input := &pb.SignUpInput{
 		Email: strings.TrimSpace(in.Email), Name: strings.TrimSpace(in.Name), Details: in.Details, Login: login.hashes(),
 	}
 	if err := cmp.Or(checkIdentifiers(input.GetEmail(), input.GetName()), checkNewPassword("password", in.Password)); err != nil {
 		return nil, err
 	}
-	// A page may pass on all fields of its form, among them the repeated password.
-	for _, recorded := range in.Details {
-		if recorded == in.Password {
+	// A page may pass on all fields of its form, among them the repeated password, with or without a typo.
+	for field, recorded := range in.Details {
+		if strings.Contains(strings.ToLower(field), "password") || strings.Contains(recorded, in.Password) {
 			return nil, errInvalid("details", "the details are recorded, so they must not contain the password")
 		}
 	}
@@ -57,7 +57,7 @@ func (s *server) logIn(ctx context.Context, in *request) (*response, error) {
 	default:
 		return nil, errRefused(pb.Outcome_WRONG_CREDENTIALS)
 	}
-	login := newLoginFor(in)
+	login := newLoginOn(in.DeviceToken)
 	out, err := s.usePassword(ctx, in, who, login.hashes(), "")
 	if err != nil {
 		return nil, err
@@ -73,7 +73,7 @@ func (s *server) changePassword(ctx context.Context, in *request) (*response, er
 	if err := checkNewPassword("new_password", in.NewPassword); err != nil {
 		return nil, err
 	}
-	login := newLoginFor(in)
+	login := newLoginOn("") // whoever knew the old password may have copied the device's token too
 	out, err := s.usePassword(ctx, in, &pb.LookupInput{Token: token.presented()}, login.hashes(), in.NewPassword)
 	if err != nil {
 		return nil, err
@@ -222,6 +222,18 @@ func (s *server) confirm(ctx context.Context, in *request) (*response, error) {
 	if err != nil {
 		return nil, err
 	}
+	// Anyone can sign up with a stranger's address. The stranger's click, or that of a mail scanner, must not vouch for
+	// an account whose password only the attacker knows.
+	token, ok := parseRefreshToken(in.RefreshToken)
+	if !ok {
+		return nil, newError(codes.Unauthenticated, pb.Outcome_NOT_LOGGED_IN.String(), "log in, and then open the link again", 0)
+	}
+	if token.account != input.GetAccount() {
+		return nil, newError(codes.PermissionDenied, pb.Outcome_INVALID_LINK.String(), "the link belongs to another account", 0)
+	}
+	if _, err := s.call(ctx, lookupFunction, &pb.LookupInput{Token: token.presented()}); err != nil {
+		return nil, err
+	}
 	_, err = s.call(ctx, linkFunction, input)
 	return &response{}, err
 }
@@ -231,7 +243,7 @@ func (s *server) reset(ctx context.Context, in *request) (*response, error) {
 	if err = cmp.Or(err, checkNewPassword("new_password", in.NewPassword)); err != nil {
 		return nil, err
 	}
-	login := newLoginFor(in)
+	login := newLoginOn("") // as in changePassword
 	input.Login = login.hashes()
 	refund, err := s.hashAttempt(ctx, s.failures, lane{address: in.address}, func() {
 		input.NewPasswordHash = hashPassword(in.NewPassword)

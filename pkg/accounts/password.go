@@ -6,6 +6,7 @@ import (
 	"encoding/base64"
 	"slices"
 	"strings"
+	"time"
 	"unicode/utf8"
 
 	"github.com/trustelem/zxcvbn/frequency"
@@ -16,6 +17,8 @@ import (
 const (
 	minPasswordLength = 8
 	maxPasswordLength = 256
+	// maxRepetitionLength is that of the longest repetition among the common passwords, "passwordpassword".
+	maxRepetitionLength = 16
 
 	// These are the parameters of Argon2id that OWASP recommends. A stored hash names them, so that a later release can
 	// raise them, but never chooses them: whoever could write one could otherwise exhaust an edge's memory.
@@ -37,13 +40,39 @@ func checkNewPassword(field, password string) error {
 
 // isCommon reports whether a password is among the first that an attacker would try.
 func isCommon(password string) bool {
-	first, _ := utf8.DecodeRuneInString(password)
-	if strings.Trim(password, string(first)) == "" {
+	if isPattern(password) {
 		return true
 	}
 	// The library leaves a password out of its list of passwords if it ranks higher as a word or a name.
 	for _, list := range frequency.FrequencyLists {
 		if slices.Contains(list, password) {
+			return true
+		}
+	}
+	return false
+}
+
+// isPattern reports whether a password is a repetition, a run of keys or a date. The library's lists lack most of these,
+// even "987654321", because it finds them with matchers, whose cost grows too fast with the length of their input.
+func isPattern(password string) bool {
+	first, _ := utf8.DecodeRuneInString(password)
+	if strings.Trim(password, string(first)) == "" {
+		return true
+	}
+	// Only a repetition equals one of its own rotations.
+	doubled := password + password
+	if utf8.RuneCountInString(password) <= maxRepetitionLength && strings.Contains(doubled[1:len(doubled)-1], password) {
+		return true
+	}
+	reversed := []rune(password)
+	slices.Reverse(reversed)
+	for _, run := range []string{"01234567890123456789", "abcdefghijklmnopqrstuvwxyz", "qwertyuiop[]", "asdfghjkl;'", "zxcvbnm,./"} {
+		if strings.Contains(run, password) || strings.Contains(run, string(reversed)) {
+			return true
+		}
+	}
+	for _, layout := range []string{"02012006", "01022006", "20060102"} {
+		if date, err := time.Parse(layout, password); err == nil && date.Year() >= 1900 && date.Year() < 2100 {
 			return true
 		}
 	}

@@ -18,9 +18,17 @@ type rate struct {
 // guessRate limits the wrong passwords for one account from one known device, or from all others together.
 func guessRate() rate { return rate{burst: 10, every: 6 * time.Minute} }
 
-// mailRate limits the mails to one account. It refills within the lifetime of a link, so whoever uses it up leaves a valid
+// resetRate limits the mails to one account. It refills within the lifetime of a link, so whoever uses it up leaves a valid
 // link in the owner's mailbox.
-func mailRate() rate { return rate{burst: 3, every: resetLifetime} }
+func resetRate() rate { return rate{burst: 3, every: resetLifetime} }
+
+// confirmRate takes from the same bucket as resetRate, but leaves its last token. Otherwise whoever has signed up with a
+// stranger's address could keep the stranger from ever getting a reset.
+func confirmRate() rate { return rate{burst: resetRate().burst - 1, every: resetRate().every} }
+
+// mailboxRate limits the mails for one purpose to an address that is not confirmed, from all accounts together. It is
+// faster than resetRate, so no single account can use it up.
+func mailboxRate() rate { return rate{burst: 20, every: 10 * time.Minute} }
 
 // refreshRate limits the refreshes of one login. Each load of a page makes one.
 func refreshRate() rate { return rate{burst: 100, every: 5 * time.Second} }
@@ -60,10 +68,10 @@ func (b storedBucket) take(now time.Time) {
 	*b.fullAt = timestamppb.New(b.rate.take((*b.fullAt).AsTime(), now))
 }
 
-// maxAddresses bounds the memory of an addressLimit, to about 10 MB.
+// maxAddresses bounds the memory of an addressLimit, to about 10 MB for IP addresses.
 const maxAddresses = 100_000
 
-// addressLimit has a bucket for each IP address, in the memory of one edge. It is safe for concurrent use.
+// addressLimit has a bucket for each IP address or mailbox, in the memory of one edge. It is safe for concurrent use.
 type addressLimit struct {
 	rate rate
 	now  func() time.Time

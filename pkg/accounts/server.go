@@ -45,7 +45,7 @@ func (c Config) open(host service.Host) (service.Opened, error) {
 		host:     host,
 		revoked:  newRevocations(host),
 		hashing:  newHashQueue(runtime.GOMAXPROCS(0)),
-		mailer:   &mailer{host: host, send: c.Send, linkURL: c.LinkURL, backlog: make(chan *pb.MailInput, mailBacklog)},
+		mailer:   newMailer(host, c),
 		failures: newAddressLimit(failureRate(), host.Now),
 		signUps:  newAddressLimit(hourly, host.Now),
 		mails:    newAddressLimit(hourly, host.Now),
@@ -108,8 +108,9 @@ type newLogin struct {
 	device  string
 }
 
-func newLoginFor(in *request) newLogin {
-	return newLogin{refresh: newRefreshToken(), device: cmp.Or(in.DeviceToken, rand.Text())}
+// newLoginOn returns a login for the device that has the given token or, if that is empty, for a new one.
+func newLoginOn(device string) newLogin {
+	return newLogin{refresh: newRefreshToken(), device: cmp.Or(device, rand.Text())}
 }
 
 func (l newLogin) hashes() *pb.NewLogin {

@@ -128,7 +128,7 @@ export class Accounts {
     await this.#call("send-confirmation", {});
   }
 
-  /** Confirms an address with the token of such a link. That needs no login. `user` shows it a moment later. */
+  /** Confirms an address with the token of such a link. Its user must be logged in. `user` shows it a moment later. */
   async confirm(token: string): Promise<void> {
     await this.#call("confirm", { token });
     await this.#loaded;
