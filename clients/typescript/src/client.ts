@@ -140,9 +140,9 @@ export class EdgeClient implements Transport {
   }
 
   /**
-   * Waits until every open live list, query and instance shows all writes that had returned before the call, whether or
-   * not they have changed it. Those that are opened later show them from the start. It throws DeadlineExceeded after the
-   * timeout of a request; the writes have taken effect all the same.
+   * Waits until every open live list, query and instance shows the writes that were called earlier, whether or not they
+   * have changed it. Those that are opened later show them from the start. It first waits for any unfinished writes, but
+   * does not report their failures. It throws DeadlineExceeded after the timeout of a request, which cancels no write.
    *
    * It costs about as much as reading each of them once. Concurrent calls share that work.
    */
@@ -150,6 +150,7 @@ export class EdgeClient implements Transport {
     const scope = this.#edges.enter(options.signal);
     scope.expireIn(options.timeoutMs ?? this.#edges.limits.timeoutMs);
     try {
+      await this.#parts.writes.ended(scope);
       await this.#subscriptions.refresh(scope);
     } finally {
       scope.end();

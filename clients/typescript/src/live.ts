@@ -82,6 +82,8 @@ export class Live<Snapshot extends Status> {
   #wanted: { done: Promise<void>; resolve: () => void } | undefined;
   /** The refreshes that preceded the current request, and so end with its first update. */
   #requested: (() => void)[] = [];
+  /** True while no request is made because nobody is signed in. No refresh waits for that. */
+  #needsUser = false;
 
   /** Starts the subscription. `loading` is its first snapshot, which has no data. */
   constructor(subscriptions: Subscriptions, loading: Snapshot, signal: AbortSignal | undefined, source: Source<Snapshot>) {
@@ -132,7 +134,7 @@ export class Live<Snapshot extends Status> {
 
   /** Waits until the listeners have had the result of a request that was made after the call, or the subscription ends. */
   protected refresh(): Promise<void> {
-    if (!this.#subscriptions.open.has(this.#refresh)) {
+    if (!this.#subscriptions.open.has(this.#refresh) || this.#needsUser) {
       return Promise.resolve();
     }
     if (!this.#wanted) {
@@ -168,6 +170,7 @@ export class Live<Snapshot extends Status> {
         throw stream.error;
       }
       this.#latest = undefined;
+      this.#needsUser = false;
       if (this.#wanted) {
         this.#requested.push(this.#wanted.resolve);
         this.#wanted = undefined;
@@ -184,8 +187,15 @@ export class Live<Snapshot extends Status> {
       const state = this.#snapshot.state === "loading" ? "loading" : "reconnecting";
       this.#publish({ ...this.#snapshot, state, error });
     };
+    const onNeedsUser = () => {
+      if (stream === this.#stream) {
+        this.#needsUser = true;
+        this.#endRefreshes();
+      }
+    };
     try {
-      for await (const event of this.#source.follow(this.#subscriptions.streams, begin, { signal: stream.signal, onRetry })) {
+      const options = { signal: stream.signal, onRetry, onNeedsUser };
+      for await (const event of this.#source.follow(this.#subscriptions.streams, begin, options)) {
         if (stream === this.#stream) {
           previous?.end();
           this.#take(event);
@@ -226,10 +236,15 @@ export class Live<Snapshot extends Status> {
     this.#reopenIfWanted();
   }
 
+  #endRefreshes(): void {
+    this.#wanted?.resolve();
+    this.#wanted = undefined;
+    this.#requested.splice(0).forEach((resolve) => resolve());
+  }
+
   #finish(error: EdgeError): void {
     this.#subscriptions.open.delete(this.#refresh);
-    this.#wanted?.resolve();
-    this.#requested.forEach((resolve) => resolve());
+    this.#endRefreshes();
     const closed = error.code === Code.Canceled && error.reason === "";
     // The user may no longer see what the subscription has delivered.
     const revoked = error.code === Code.Unauthenticated || error.code === Code.PermissionDenied || error.reason === "USER_CHANGED";

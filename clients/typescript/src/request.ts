@@ -205,7 +205,9 @@ class Call<I extends DescMessage, O extends DescMessage> {
 
   /** Records what a failed attempt says about the effect of a write. Throws if the write has committed. */
   #record(error: EdgeError): void {
-    if (!this.#writes || neverConnected(error)) {
+    // The cause of a cancellation is up to the caller, and may be the failure of another call to connect.
+    const unsent = error !== this.#scope.error && neverConnected(error);
+    if (!this.#writes || unsent) {
       return;
     }
     this.#sent = true;

@@ -10,12 +10,17 @@ import { Scope } from "./scope.js";
 /** maxDoublings limits how far the time grows for which a stream may be silent before its first heartbeat. */
 const maxDoublings = 3;
 
+/** panicSlowdown stretches the backoff after a panic, to 30 s by default. The attempts of all open pages write dead letters. */
+const panicSlowdown = 6;
+
 /** FollowOptions are the options of a stream that resumes. */
 export interface FollowOptions {
   /** Ends the stream with a Canceled error. */
   signal?: AbortSignal;
   /** Called when the stream has failed and is about to be reopened. */
   onRetry?: (error: EdgeError) => void;
+  /** Called when an edge has refused an anonymous stream, which then waits until the user signs in. */
+  onNeedsUser?: () => void;
 }
 
 /** Streams opens server streams, and reopens them after failures. */
@@ -41,6 +46,8 @@ export class Streams {
     const network = this.#network;
     const { idleMs, maxBackoffMs } = edges.limits;
     const scope = edges.enter(options.signal);
+    // A sign-out must clear the screen even while the stream waits for the network.
+    edges.tokens.watch(scope.signal, (refusal) => refusal && scope.end(refusal));
     let failures = 0; // consecutive attempts that failed quickly
     let refreshed = false; // an edge has rejected the previous token, so this one is new
     let stalls = 0; // consecutive attempts that fell silent before any event; a large result may just need more time
@@ -125,6 +132,7 @@ export class Streams {
           network.failed(edge, error);
         } else if (renewable && token === undefined) {
           needsUser = true;
+          notify(() => options.onNeedsUser?.());
         } else if (renewable && !refreshed) {
           refreshed = true;
         } else if (!isTemporary(error) && error.reason !== "INTERNAL") { // a function that has panicked may work the next time
@@ -135,7 +143,7 @@ export class Streams {
         // The expiry of a token is routine, and the consumer hears of it only if the next attempt fails.
         if (!(renewable && (received || token !== undefined) && failures === 1)) {
           announce(error);
-          await scope.sleep(edges.delay(failures, error));
+          await scope.sleep(edges.delay(failures, error) * (error.reason === "INTERNAL" ? panicSlowdown : 1));
         }
       }
     } finally {
@@ -146,7 +154,7 @@ export class Streams {
   /** Waits until the user signs in, or until it is time to ask the token function again. */
   async #awaitSignIn(attempt: Scope, ms: number): Promise<void> {
     attempt.expireIn(ms);
-    await attempt.wait(new Promise<void>((resolve) => this.#edges.tokens.watch(attempt.signal, resolve))).catch(() => {});
+    await attempt.wait(new Promise<void>((resolve) => this.#edges.tokens.watch(attempt.signal, () => resolve()))).catch(() => {});
   }
 
   async #open<I extends DescMessage, O extends DescMessage>(

@@ -1,6 +1,6 @@
 import { base64Decode } from "@bufbuild/protobuf/wire";
 import { Code } from "@connectrpc/connect";
-import { localError } from "./errors.js";
+import { type EdgeError, localError } from "./errors.js";
 
 /**
  * TokenProvider returns a bearer token. The client keeps the token until an edge rejects it, and then calls the
@@ -18,7 +18,7 @@ export type TokenProvider = (request: { refresh: boolean }) => string | null | u
 /** Tokens caches the current token. Concurrent calls share one call of the provider. */
 export class Tokens {
   readonly #source: string | TokenProvider | undefined;
-  readonly #watchers = new Set<() => void>();
+  readonly #watchers = new Set<(refusal?: EdgeError) => void>();
   #token: string | undefined;
   #pending: Promise<string | undefined> | undefined;
   #refresh = false;
@@ -60,8 +60,11 @@ export class Tokens {
     this.#generation++;
   }
 
-  /** Calls the watcher, until the signal aborts, when the user signs in or out. A new token for the same user is neither. */
-  watch(signal: AbortSignal, watcher: () => void): void {
+  /**
+   * Calls the watcher, until the signal aborts, when the user signs in or out. A new token for the same user is neither. After
+   * a sign-out, it gets the error of `get`.
+   */
+  watch(signal: AbortSignal, watcher: (refusal?: EdgeError) => void): void {
     if (!signal.aborted) {
       this.#watchers.add(watcher);
       signal.addEventListener("abort", () => this.#watchers.delete(watcher));
@@ -83,14 +86,12 @@ export class Tokens {
       return undefined;
     }
     if (!token) {
-      this.#userChanged();
-      throw localError(Code.Unauthenticated, "the user is signed out");
+      throw this.#signOut("the user is signed out");
     }
     // Someone else may have signed in, in another tab. The pending requests and the rows of live lists are not theirs.
     const user = userOf(token);
     if (user !== (this.#user ??= user)) {
-      this.#userChanged();
-      throw localError(Code.Unauthenticated, "the new token names another user; close this client, and create one for that user");
+      throw this.#signOut("the new token names another user; close this client, and create one for that user");
     }
     if (!this.#hadToken) {
       this.#hadToken = true;
@@ -101,8 +102,14 @@ export class Tokens {
     return token;
   }
 
-  #userChanged(): void {
-    [...this.#watchers].forEach((watcher) => watcher());
+  #signOut(message: string): EdgeError {
+    const refusal = localError(Code.Unauthenticated, message);
+    this.#userChanged(refusal);
+    return refusal;
+  }
+
+  #userChanged(refusal?: EdgeError): void {
+    [...this.#watchers].forEach((watcher) => watcher(refusal));
   }
 }
 

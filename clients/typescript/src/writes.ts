@@ -7,18 +7,25 @@ import type { Scope } from "./scope.js";
 export class Writes {
   readonly #ordered: boolean;
   readonly #connection: ConnectionStore;
-  /** The unfinished writes in the order of their calls, each with the function that gives it its turn. */
-  readonly #queue = new Map<Scope, () => void>();
+  /** The unfinished writes in the order of their calls. `start` gives one its turn. */
+  readonly #queue = new Map<Scope, { start: () => void; ended: Promise<void> }>();
 
   constructor(ordered: boolean, connection: ConnectionStore) {
     this.#ordered = ordered;
     this.#connection = connection;
   }
 
+  /** Waits until the writes that are unfinished now have ended, in whatever way. Throws if the scope ends first. */
+  async ended(scope: Scope): Promise<void> {
+    await scope.wait(Promise.all([...this.#queue.values()].map(({ ended }) => ended)));
+  }
+
   /** Calls `send` when all earlier writes have ended. Throws if the scope ends first. */
   async run<T>(scope: Scope, send: () => Promise<T>): Promise<T> {
     const waits = this.#ordered && this.#queue.size > 0;
-    const turn = new Promise<void>((resolve) => this.#queue.set(scope, resolve));
+    let end = () => {};
+    const ended = new Promise<void>((resolve) => (end = resolve));
+    const turn = new Promise<void>((start) => this.#queue.set(scope, { start, ended }));
     this.#connection.update({ waitingWrites: this.#queue.size });
     try {
       if (waits) {
@@ -35,8 +42,9 @@ export class Writes {
       throw error;
     } finally {
       this.#queue.delete(scope);
-      const [startOldest] = this.#queue.values(); // it may have started already
-      startOldest?.();
+      end();
+      const [oldest] = this.#queue.values();
+      oldest?.start(); // it may have started already
       this.#connection.update({ waitingWrites: this.#queue.size });
     }
   }

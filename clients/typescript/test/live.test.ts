@@ -88,6 +88,52 @@ test("sync outlasts a failed attempt, and ends with its deadline or with the sub
   await client.sync();
 });
 
+test("sync waits for the writes that were called before it, even if they fail, but not for later ones", async (t) => {
+  const { client, calls } = await setup(t);
+  const bank = client.service(Bank);
+  const list = client.liveList(AccountSchema);
+  (await calls.next()).send(ListEventSchema, {});
+  await list.until();
+  const earlier = Promise.all([bank.deposit({}), failure(bank.deposit({}))]);
+  const synced = client.sync();
+  const later = bank.deposit({});
+  const nextWrite = async () => {
+    const call = await calls.next();
+    assert.ok(call.key, "the list was refreshed before the writes had ended");
+    return call;
+  };
+  (await nextWrite()).send(AccountSchema, {});
+  (await nextWrite()).fail({ code: Code.FailedPrecondition, info: { txn_id: "t" } });
+  await earlier;
+  const both = [await calls.next(), await calls.next()];
+  both.find(({ key }) => !key)?.send(ListEventSchema, { rows: [row(0, "a")] });
+  await synced;
+  assert.equal(list.snapshot().rows.length, 1);
+  both.find(({ key }) => key)?.send(AccountSchema, {});
+  await later;
+});
+
+test("sync does not wait for a list that needs a sign-in, until there has been one", async (t) => {
+  let token: string | undefined;
+  const { client, calls } = await setup(t, { token: () => token });
+  const list = client.liveList(AccountSchema);
+  const anonymous = await calls.next();
+  const early = client.sync();
+  anonymous.fail({ code: Code.Unauthenticated });
+  await early;
+  await client.sync();
+
+  token = "t";
+  client.tokenChanged();
+  (await calls.next()).send(ListEventSchema, {});
+  await list.until();
+  const synced = client.sync();
+  const call = await calls.next();
+  assert.ok(await isPending(synced));
+  call.send(ListEventSchema, {});
+  await synced;
+});
+
 test("a list that is opened after a write asks to see it", async (t) => {
   const { client, calls } = await setup(t);
   client.session.join("t1");

@@ -208,3 +208,24 @@ test("the edge's time is right after a long wait for the network, although the d
   const { client } = await setup(t, { fetch: (url, init) => ((waitedMs = 200_000), fetch(url, init)) });
   assert.ok((await client.now()) - edgeTime() < 1_000);
 });
+
+test("a write in transit has an unknown outcome if it is canceled because another call could not connect", async (t) => {
+  const { client, calls } = await setup(t);
+  const group = new AbortController();
+  const result = failure(client.service(Bank).deposit({}, group));
+  await calls.next();
+  group.abort(await fetch("http://127.0.0.1:2").catch((refused) => refused));
+  assert.ok((await result) instanceof UnknownOutcomeError);
+});
+
+test("a sign-out clears a list even while the device is offline", async (t) => {
+  let token: string | undefined = "t";
+  const started = await inBrowser(t, { token: () => token });
+  const { list, states } = await openList(started);
+  started.browser.go("offline");
+  assert.equal(await states.next(), "reconnecting");
+  token = undefined;
+  started.client.tokenChanged();
+  assert.equal((await failure(list.until())).code, Code.Unauthenticated);
+  assert.deepEqual(list.snapshot().rows, []);
+});
