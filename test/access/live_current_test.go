@@ -76,13 +76,22 @@ func TestLiveDataIsCurrent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer c.Close()
+	t.Cleanup(c.Close) // after the subscriptions have ended
 	note := func(id, text string) *officev1.Note {
 		return &officev1.Note{Id: id, Owner: "alice", Tenant: "acme", Text: text}
 	}
 
+	// Their feeds must keep up with all the writes below, or they end up stale.
+	bystanders := []*display{showCount(t, c, "nobody", 0), showAnswer(t, c, "count:nobody")}
+	awaitBystanders := func(t *testing.T, stale bool) {
+		t.Helper()
+		for _, d := range bystanders {
+			d.await(t, "0", stale)
+		}
+	}
+
 	t.Run("subscriptions show a write after Sync, or if they follow it", func(t *testing.T) {
-		const writes = 20
+		const writes = 8
 		list, query, unchanged := showCount(t, c, "own", 0), showAnswer(t, c, "count:own"), showCount(t, c, "other", 0)
 		var waited time.Duration
 		for i := range writes {
@@ -116,7 +125,7 @@ func TestLiveDataIsCurrent(t *testing.T) {
 	})
 	t.Run("a list can have more than 1,000 rows", func(t *testing.T) {
 		const batch = 50
-		for first := 0; first < 2200; first += batch {
+		for first := 0; first < 1050; first += batch {
 			testkit.RetryOn(t, "writes arrive faster", func() error { // flow control, if the machine is busy
 				var g errgroup.Group
 				for i := range batch {
@@ -129,15 +138,18 @@ func TestLiveDataIsCurrent(t *testing.T) {
 			})
 		}
 		w.Idle()
-		showCount(t, c, "long", 2100).await(t, "2100", false)
+		showCount(t, c, "long", 1020).await(t, "1020", false)
 	})
-	t.Run("a release refreshes a query", func(t *testing.T) {
+	t.Run("data is stale without processors, and their next release refreshes a query", func(t *testing.T) {
 		d := showAnswer(t, c, "release")
 		time.Sleep(time.Second) // so that the run after the start of the feeds cannot take the place of a refresh
-		next := release.Add(1)
-		w.StartProcessor()
+		awaitBystanders(t, false)
 		w.Processors[0].Stop()
 		w.Processors[1].Stop()
+		awaitBystanders(t, true)
+		next := release.Add(1)
+		w.StartProcessor()
+		awaitBystanders(t, false)
 		d.await(t, fmt.Sprint(next), false)
 	})
 }

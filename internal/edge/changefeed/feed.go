@@ -41,6 +41,10 @@ type Feed struct {
 	mu sync.Mutex
 	// next holds the offset after the last record read, for each partition.
 	next logreader.Offsets
+	// sequences holds the highest sequence number read, for each partition.
+	sequences map[int32]uint64
+	// confirmed is a time up to which the feed is known to have had all changes that were acknowledged since its start.
+	confirmed time.Time
 }
 
 // follower is a call of Follow.
@@ -54,6 +58,7 @@ func newFeed(s *Set, topic string, partitions int32) *Feed {
 	f := &Feed{
 		set: s, topic: topic, concern: s.log.Layout().Topic(topic).Concern, partitions: partitions,
 		started: make(chan struct{}), lock: make(chan struct{}, 1), followers: map[*follower]bool{},
+		sequences: map[int32]uint64{}, confirmed: time.Now(),
 	}
 	f.ctx, f.end = context.WithCancelCause(s.ctx)
 	return f
@@ -99,6 +104,9 @@ func (f *Feed) run() (err error) {
 	}
 	f.number = f.set.started.Add(1)
 	close(f.started)
+	if f.concern != "" {
+		f.set.running.Go(f.keepConfirming)
+	}
 	for err == nil && f.ctx.Err() == nil {
 		layout := f.set.log.Layout()
 		if partitionsOf(layout, f.topic) == 0 {
@@ -134,6 +142,7 @@ func (f *Feed) advance(batch []logrecord.Record) error {
 			return errMissing(at.TopicPartition, f.next[at.TopicPartition])
 		}
 		f.next[at.TopicPartition] = batch[i].Next()
+		f.sequences[at.Partition] = max(f.sequences[at.Partition], batch[i].Sequence)
 	}
 	return nil
 }

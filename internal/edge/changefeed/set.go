@@ -29,13 +29,14 @@ type Log interface {
 
 // Set holds the running feeds of an edge. Its methods are safe for concurrent use.
 type Set struct {
-	log     Log
-	logger  *slog.Logger
-	take    func(*Feed, []logrecord.Record)
-	ctx     context.Context //nolint:containedctx // it sets the lifetime of all feeds
-	stop    context.CancelFunc
-	running sync.WaitGroup
-	started atomic.Uint64
+	log       Log
+	positions Positions
+	logger    *slog.Logger
+	take      func(*Feed, []logrecord.Record)
+	ctx       context.Context //nolint:containedctx // it sets the lifetime of all feeds
+	stop      context.CancelFunc
+	running   sync.WaitGroup
+	started   atomic.Uint64
 
 	// mu guards feeds, and the field users of each feed.
 	mu    sync.Mutex
@@ -44,8 +45,8 @@ type Set struct {
 
 // NewSet returns a Set without feeds. Each feed calls take, which must not block, with every batch that it reads. The
 // caller must call Close.
-func NewSet(log Log, logger *slog.Logger, take func(*Feed, []logrecord.Record)) *Set {
-	s := &Set{log: log, logger: logger, take: take, feeds: map[string]*Feed{}}
+func NewSet(log Log, positions Positions, logger *slog.Logger, take func(*Feed, []logrecord.Record)) *Set {
+	s := &Set{log: log, positions: positions, logger: logger, take: take, feeds: map[string]*Feed{}}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	return s
 }

@@ -41,12 +41,12 @@ func (t *tracker) awaitAcknowledged(ctx context.Context) error {
 	}
 }
 
-// isStale reports whether the cuts are held back, or a window has waited too long for a refill. The former holds for all
-// lists of the Concern alike, so it does not tell whether a waiting change matches a filter.
+// isStale reports whether the changes or their cuts are held back, or a window has waited too long for a refill. The former
+// holds for all lists of the Concern alike, so it does not tell whether a waiting change matches a filter.
 func (t *tracker) isStale(w *window) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return Overdue(t.cuts.held) || Overdue(w.short)
+	return Overdue(t.changes.Unconfirmed()) || Overdue(t.cuts.held) || Overdue(w.short)
 }
 
 // reload loads a window that has reached its maximum age. It thus finds the rows that have not come through the log, such

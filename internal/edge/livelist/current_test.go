@@ -54,6 +54,18 @@ func TestListIsStaleWhileCutsAreHeldBack(t *testing.T) {
 	})
 }
 
+func TestListIsStaleWhileAcknowledgedChangeIsNotFlushed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, rkcyimpl.Concern{})
+		c := w.client(txn.Caller{}, "")
+		c.heartbeat = 4500 * time.Millisecond
+		c.subscribe(w.edge(0)).expect("[]")
+		w.do(func() { w.numbers[0]++ })
+		time.Sleep(9 * time.Second)
+		c.expect("heartbeat stale")
+	})
+}
+
 func TestBusyListIsNotStale(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, rkcyimpl.Concern{})

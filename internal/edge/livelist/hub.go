@@ -44,9 +44,8 @@ type Config struct {
 	Database Database
 	// Storage returns the current settings and storage topic of a Concern.
 	Storage func(concern string) (*rkcyv1.ConcernConfig, string, error)
-	// Positions returns the sequence number up to which each partition of a Concern has the changes of all transactions
-	// that were acknowledged before the call.
-	Positions func(ctx context.Context, concern string) (map[storageapi.Partition]uint64, error)
+	// Positions tells how far a linearizable list must have come.
+	Positions changefeed.Positions
 	// Rules decides what end users see.
 	Rules *access.Rules
 	// TailBytes limits the memory, per Concern, for changes that the database lacks. Default 64 MiB.

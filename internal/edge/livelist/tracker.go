@@ -42,8 +42,9 @@ type tracker struct {
 	ctx context.Context //nolint:containedctx // it sets the lifetime of the tracker
 	// end stops the tracker. Its lists fail with the given error.
 	end context.CancelCauseFunc
-	// started is closed once run has set reports, cuts and the tail's floor.
+	// started is closed once run has set changes, reports, cuts and the tail's floor.
 	started chan struct{}
+	changes *changefeed.Feed
 	reports *changefeed.Feed
 	// lastReport finds the end of the cut topic.
 	lastReport lookup
@@ -101,11 +102,11 @@ func (t *tracker) run() error {
 	// The tail has none of the earlier changes, so a load from a database that is restored to before this cut must
 	// fail.
 	t.tail.floor = t.cuts.last
-	changes, err := t.hub.feeds.Acquire(t.ctx, t.topic)
+	t.changes, err = t.hub.feeds.Acquire(t.ctx, t.topic)
 	if err != nil {
 		return t.errFollow(err)
 	}
-	defer changes.Release()
+	defer t.changes.Release()
 	cutTopic := t.hub.feeds.CutTopic()
 	t.reports, err = t.hub.feeds.Acquire(t.ctx, cutTopic)
 	if err != nil {
@@ -117,7 +118,7 @@ func (t *tracker) run() error {
 		from[tp] = at.Applied[t.cuts.partition(tp.Partition)].Next
 	}
 	t.follow(t.reports, logreader.Offsets{{Topic: cutTopic}: int64(t.cuts.last)}, t.cuts.addReport)
-	t.follow(changes, from, t.cuts.addChange)
+	t.follow(t.changes, from, t.cuts.addChange)
 	close(t.started)
 	tick := time.NewTicker(trimInterval)
 	defer tick.Stop()

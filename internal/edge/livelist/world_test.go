@@ -108,7 +108,7 @@ func (w *world) do(fn func()) {
 
 // edge returns a new hub.
 func (w *world) edge(tailBytes int) *livelist.Hub {
-	feeds := changefeed.NewSet(w, slog.New(slog.DiscardHandler), func(*changefeed.Feed, []logrecord.Record) {})
+	feeds := changefeed.NewSet(w, w.positions, slog.New(slog.DiscardHandler), func(*changefeed.Feed, []logrecord.Record) {})
 	w.t.Cleanup(feeds.Close)
 	h := livelist.New(livelist.Config{
 		Database: w, Rules: w.rules, TailBytes: tailBytes, Positions: w.positions,
@@ -330,7 +330,7 @@ func (w *world) topic() string { return topology.NewNames(w.config).StorageTopic
 func (w *world) Layout() *logreader.Layout {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	layout := logreader.NewLayout(logreader.Topic{Name: w.topic(), Kind: logreader.KindStorage, Partitions: partitions})
+	layout := logreader.NewLayout(logreader.Topic{Concern: name, Name: w.topic(), Kind: logreader.KindStorage, Partitions: partitions})
 	layout.CutTopic = cutTopic
 	return layout
 }

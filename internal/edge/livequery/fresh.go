@@ -81,14 +81,20 @@ func (q *query) idle(ctx context.Context) {
 	}
 }
 
-// Stale reports whether the watcher's query has been unable to run for livelist.StaleAfter, or would have to wait as long for its
-// turn. The latter does not depend on whether it has to run, or a caller could fill its line to learn of hidden changes.
+// Stale reports whether the watcher's query has been unable to run or to learn of changes for livelist.StaleAfter, or would have
+// to wait as long for its turn. The latter does not depend on whether it has to run, or a caller could fill its line to learn of
+// hidden changes.
 func (w *Watcher) Stale() bool {
 	w.hub.mu.Lock()
 	defer w.hub.mu.Unlock()
 	q := w.query
 	if q == nil {
 		return false
+	}
+	for _, feed := range q.sources {
+		if livelist.Overdue(feed.Unconfirmed()) {
+			return true
+		}
 	}
 	line := q.lane.lines[w.account]
 	return livelist.Overdue(q.trying) || q.lane.overdue.any() || line != nil && line.overdue.any()

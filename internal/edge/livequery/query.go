@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
+	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -59,6 +60,8 @@ type query struct {
 	outdated time.Time
 	// trying is the start of the first run that has failed, or is still running, since the last result. Otherwise it is zero.
 	trying time.Time
+	// sources has the feeds of the Concerns in the last read set.
+	sources []*changefeed.Feed
 	// lane is for the next rerun, according to cost.
 	lane *lane
 	// instances is the size of the last read set.

@@ -258,6 +258,7 @@ func sameRole(a, b *rkcyv1.RoleCheck) bool { return proto.Equal(a, b) }
 func (q *query) watch(ctx context.Context, at start, reads *rkcyv1.ReadSet) error {
 	h := q.hub
 	covered := true
+	var sources []*changefeed.Feed
 	for _, concern := range append([]string{cutFeed}, reads.GetConcerns()...) {
 		feed, err := q.feedOf(ctx, concern)
 		switch {
@@ -269,9 +270,13 @@ func (q *query) watch(ctx context.Context, at start, reads *rkcyv1.ReadSet) erro
 			return err
 		}
 		covered = covered && feed.Covers(at.feeds)
+		if concern != cutFeed {
+			sources = append(sources, feed)
+		}
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	q.sources = sources
 	q.stale = q.stale || !covered || h.watches.changedSince(at.position, reads)
 	if q.stale {
 		q.outdated = at.time

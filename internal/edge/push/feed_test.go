@@ -14,7 +14,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
-	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -55,9 +54,10 @@ func newShared(t *testing.T, db emptyDatabase) shared {
 	t.Helper()
 	log := newLog()
 	return shared{t, log, newService(t, log, func(c *push.Config) {
-		c.Lists = livelist.Config{Database: db, Storage: func(concern string) (*rkcyv1.ConcernConfig, string, error) {
+		c.Lists.Database = db
+		c.Lists.Storage = func(concern string) (*rkcyv1.ConcernConfig, string, error) {
 			return &rkcyv1.ConcernConfig{Name: concern, Partitions: 1}, changes.Topic, nil
-		}}
+		}
 	})}
 }
 

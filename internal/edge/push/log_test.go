@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/logreader"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -43,6 +44,9 @@ type fakeLog struct {
 	follows     int
 	// endless is the number of upcoming reads that will block until they are canceled.
 	endless int
+	// acknowledged is the position of the processor, which does not tell it while it is dead.
+	acknowledged uint64
+	dead         bool
 }
 
 func newLog() *fakeLog {
@@ -84,6 +88,24 @@ func (l *fakeLog) flush(t testing.TB, key string, instance *rkcyv1.Instance) {
 	at := l.storage
 	l.mu.Unlock()
 	l.append(at, []byte(key), raw)
+}
+
+func (l *fakeLog) positions(ctx context.Context, concern string) (map[storageapi.Partition]uint64, error) {
+	l.mu.Lock()
+	number, dead := l.acknowledged, l.dead
+	l.mu.Unlock()
+	if dead {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	return map[storageapi.Partition]uint64{{Concern: concern}: number}, nil
+}
+
+func (l *fakeLog) setProcessor(acknowledged uint64, dead bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.acknowledged = acknowledged
+	l.dead = dead
 }
 
 // move moves the changes of Concern "a" to another partition. A running Follow does not notice the

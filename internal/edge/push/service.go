@@ -46,7 +46,8 @@ type Config struct {
 	Run livequery.Runner
 	// OpenQuery is the method of the edge's gateway.
 	OpenQuery func(context.Context, *edgev1.SubscribeQueryRequest) (*dispatch.Query, error)
-	// Lists configures the live lists. Its Rules and Logger are ignored in favor of those of this Config.
+	// Lists configures the live lists. Its Rules and Logger are ignored in favor of those of this Config. The
+	// feeds use its Positions too.
 	Lists  livelist.Config
 	Logger *slog.Logger
 }
@@ -78,7 +79,9 @@ func New(cfg Config) *Service {
 // Start connects the service to the log, which is read only on demand. It must be called once.
 func (s *Service) Start(log Log) {
 	h := &hubs{heartbeats: newHeartbeats(log)}
-	h.feeds = changefeed.NewSet(log, s.cfg.Logger, func(feed *changefeed.Feed, batch []logrecord.Record) { h.queries.Take(feed, batch) })
+	h.feeds = changefeed.NewSet(log, s.cfg.Lists.Positions, s.cfg.Logger, func(feed *changefeed.Feed, batch []logrecord.Record) {
+		h.queries.Take(feed, batch)
+	})
 	h.queries = livequery.New(livequery.Config{Run: s.cfg.Run, Feeds: h.feeds, Topic: func(concern string) (string, error) {
 		at, err := log.Changes(concern, "")
 		return at.Topic, err

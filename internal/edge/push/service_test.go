@@ -11,6 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
+	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -109,7 +110,8 @@ func newService(t testing.TB, log *fakeLog, change func(*push.Config)) *push.Ser
 		InstanceType: func(concern string) protoreflect.FullName {
 			return map[string]protoreflect.FullName{"a": "google.protobuf.StringValue"}[concern]
 		},
-		Run: log.processor.run,
+		Run:   log.processor.run,
+		Lists: livelist.Config{Positions: log.positions},
 	}
 	if change != nil {
 		change(&cfg)

@@ -44,7 +44,7 @@ func withCallers(t *testing.T, test func(t *testing.T, c callers)) {
 			Now: time.Now, Capacity: admission.Cost{admission.ListBytes: listBytes},
 			Limits: []*platformv1.CallerLimit{{Caller: new("user:*"), BudgetMs: new(int32(100))}},
 		})}
-		feeds := changefeed.NewSet(c.log, slog.New(slog.DiscardHandler),
+		feeds := changefeed.NewSet(c.log, c.log.positions, slog.New(slog.DiscardHandler),
 			func(f *changefeed.Feed, batch []logrecord.Record) { c.hub.Take(f, batch) })
 		defer feeds.Close()
 		c.hub = livequery.New(livequery.Config{Run: c.log.processor.run, Feeds: feeds, Topic: func(concern string) (string, error) {

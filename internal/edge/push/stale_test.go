@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -70,6 +71,33 @@ func TestQueryThatCannotRunIsStaleUntilItRecovers(t *testing.T) {
 				if got := strings.TrimLeft(s.during(12*time.Second), "!"); !strings.HasPrefix(got, "3.") || strings.Contains(got, "!") {
 					t.Errorf("got the events %q after the outage", got)
 				}
+			})
+		})
+	}
+}
+
+func TestQueryIsStaleWhileItsFeedMayLackChanges(t *testing.T) {
+	for name, dead := range map[string]bool{"the partition is stalled": false, "the processor is dead": true} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				log := newLog()
+				log.change(t, "k", 1)
+				log.setProcessor(7, false) // the feed starts after these changes
+				s := subscribe(t, newService(t, log, nil), &edgev1.SubscribeRequest{Concern: "a", Key: "k", HeartbeatMs: 3500})
+				s.wantDuring(7*time.Second, "1..")
+
+				after := &rkcyv1.Instance{Version: 3}
+				log.processor.store("k", after)
+				log.setProcessor(8, dead)
+				s.wantDuring(14*time.Second, ".!!!")
+
+				raw, err := proto.Marshal(&rkcyv1.Change{Key: "k", After: after})
+				if err != nil {
+					t.Fatal(err)
+				}
+				log.setProcessor(8, false)
+				log.number(changes, []byte("k"), raw, 8)
+				s.wantDuring(7*time.Second, "3..")
 			})
 		})
 	}
