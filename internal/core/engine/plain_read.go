@@ -72,7 +72,7 @@ func (r *run) readPlainly(s *rkcyv1.Step) (done bool, _ *txn.Error) {
 // next run. Nothing has changed in the engine since the read.
 func (r *run) openPlainReads() {
 	reads, hits := r.plainReads, r.hits
-	r.plainReads = nil // or visits would count them twice
+	r.plainReads = nil // or countVisits would count them twice
 	for _, read := range reads {
 		e := r.find(read.step)
 		if e == nil {

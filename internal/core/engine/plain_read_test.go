@@ -57,6 +57,26 @@ func TestPlainReadsAreLockedWhenTheRunIsSuspended(t *testing.T) {
 	x.wantFree()
 }
 
+// A lock's state record is named by its visit number. If two locks had the same one, the next owner would restore only one.
+func TestLocksOfPlainAndOtherReadsSurviveATakeover(t *testing.T) {
+	x := newTable(t)
+	x.create("alpha/k0", "alpha/k1", "beta/k0")
+	s := x.submitReader(request{}, func(tx txn.Tx) (proto.Message, error) {
+		checked := parseLine(tx.ID(), "alpha/k1 read")
+		checked.Precondition = &txn.Precondition{Exists: true} // so that it is not a plain read
+		txn.Call(tx, parseLine(tx.ID(), "alpha/k0 read"))
+		txn.Call(tx, checked)
+		return txn.Call(tx, parseLine(tx.ID(), "beta/k0 read")).Get()
+	})
+	x.work("alpha")
+	x.takeOver("alpha")
+	x.wantLock(s, "alpha/k0", "shared")
+	x.wantLock(s, "alpha/k1", "shared")
+	x.rest()
+	wantCode(t, s, 0)
+	x.wantFree()
+}
+
 func TestPlainReadWaitsForAWriteIntent(t *testing.T) {
 	x := newTable(t)
 	x.create("alpha/k0", "alpha/k1", "beta/k0")

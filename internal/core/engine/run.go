@@ -52,7 +52,7 @@ type run struct {
 	entries, opened []*entry
 	// byName indexes entries if there are more than maxLinearEntries.
 	byName map[instanceName]*entry
-	// plainReads lists the calls that have run without an entry. There are none unless mayReadPlainly is true.
+	// plainReads lists the calls that have run without an entry. New calls may do so while mayReadPlainly is true.
 	plainReads     []plainRead
 	mayReadPlainly bool
 	// outstanding counts the steps without a result.
@@ -426,6 +426,9 @@ func (r *run) try(s *rkcyv1.Step) *txn.Error {
 		return nil
 	}
 	e.write = write
+	if write { // the step may have been declared as a read, but later reads must still see its change
+		r.mayReadPlainly = false
+	}
 	if firstCall {
 		r.open(e)
 	}
@@ -599,9 +602,10 @@ func (r *run) open(e *entry) {
 	r.changeBytes += r.x.env.cfg.sizeOfLock(e.key, nil) // even a read leaves a lock if the run is suspended
 }
 
-// visits returns the number of instances that the run has visited.
+// visits returns how many visit numbers the run has used. A number names the state record of a lock, so each opened instance
+// needs its own. A plain read gets one only when it is opened.
 func (r *run) visits() uint32 {
-	return uint32(len(r.opened) + len(r.plainReads)) // the size of a transaction bounds the value
+	return uint32(len(r.opened)) // the size of a transaction bounds the value
 }
 
 // gather moves the constraints of the run's changes to its visit. They are computed against an instance's committed

@@ -29,7 +29,7 @@ const maxCountedReads = 64
 
 // countVisits records the instances that a run has visited.
 func (env *environment) countVisits(r *run) {
-	env.stats.Visits += uint64(r.visits())
+	env.stats.Visits += uint64(len(r.opened) + len(r.plainReads))
 	for _, e := range r.opened {
 		env.visited.Add(sketch.Key{Space: e.first.GetConcern(), Name: e.key})
 	}
