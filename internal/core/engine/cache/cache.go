@@ -117,6 +117,12 @@ func (c *Cache) Evict() {
 // appendCandidate appends the entry that follows another in the order of eviction, if there is one.
 func (t *Table) appendCandidate(to []candidate, after entryID) []candidate {
 	id := t.entries.at(after).newer
+	for range maxPromotions {
+		if id == lruList || !t.promoteIfRead(id) {
+			break
+		}
+		id = t.entries.at(after).newer
+	}
 	if id == lruList {
 		return to
 	}
@@ -126,6 +132,23 @@ func (t *Table) appendCandidate(to []candidate, after entryID) []candidate {
 	}
 	age := t.cache.clock - used + 1
 	return append(to, candidate{t, id, float64(age) / t.density()})
+}
+
+// maxPromotions limits the search for one candidate, which blocks the worker, and which readers could prolong forever.
+const maxPromotions = 1024
+
+// promoteIfRead makes an entry the most recently used if a direct read has used it, and reports whether it did. Otherwise
+// writes would push out an instance however often it is read.
+func (t *Table) promoteIfRead(id entryID) bool {
+	t.view.mu.Lock()
+	defer t.view.mu.Unlock()
+	e := t.entries.at(id)
+	if !e.read {
+		return false
+	}
+	e.read = false
+	t.place(id)
+	return true
 }
 
 // DropAbsent drops the negative entries that are neither pinned nor kept. Either the filter can prove again that their

@@ -48,6 +48,31 @@ func wantKeys(t *testing.T, c *Cache, tables []*Table, want string) {
 	}
 }
 
+func TestDirectReadsKeepAnInstanceCached(t *testing.T) {
+	c, table := New(3*SizeOf("a", instance(1))), newTable()
+	c.Attach(table)
+	load := func(key string) {
+		table.Load(key, instance(1))
+		c.Evict()
+	}
+	table.Preload("a", instance(1))
+	for _, key := range strings.Fields("b c d e f g") {
+		table.View().Read("a", &Barrier{})
+		load(key)
+	}
+	wantKeys(t, c, []*Table{table}, "a f g")
+	for _, key := range strings.Fields("h i j k l") {
+		load(key)
+	}
+	wantKeys(t, c, []*Table{table}, "j k l")
+	for _, key := range strings.Fields("j k l") {
+		table.View().Read(key, &Barrier{})
+	}
+	c.limit = 0 // reads postpone an eviction, but do not lift the limit
+	c.Evict()
+	wantKeys(t, c, []*Table{table}, "")
+}
+
 func TestRestoredTablesAreEvictedInOrderOfFlush(t *testing.T) {
 	c, tables := New(0), []*Table{newTable(), newTable()}
 	for i, keys := range []string{"a b a b c", "d e"} {

@@ -54,6 +54,8 @@ type entry struct {
 
 	// visible is false if direct reads must query the database. It applies only if pending is 0.
 	visible bool
+	// read is set if a direct read has used the instance since it was last considered for eviction.
+	read bool
 	// pending is 1 plus the index in Table.writes of the instance's oldest uncommitted change, or 0 if it has none.
 	pending uint32
 	// at is the place of the current state, including changes that are not yet in the journal.

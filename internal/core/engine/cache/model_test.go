@@ -185,6 +185,7 @@ func (m *model) check() {
 			if !same(t.Peek(key), e.current) || !same(got.Value, e.committed) || waits != (len(e.pending) > 0) {
 				m.Fatalf("%q is %v and %+v in the view, want %+v", key, t.Peek(key), got, e)
 			}
+			t.Table.entries.at(t.find(key)).read = false // the check must not change the order of eviction
 			size := SizeOf(key, e.current)
 			want.bytes += size
 			if e.change > 0 || t.locked[key] {

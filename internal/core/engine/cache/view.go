@@ -104,6 +104,9 @@ func (v *View) Read(key string, b *Barrier) Result {
 	if pending != nil && pending.batch <= b.batch {
 		return v.wait()
 	}
+	if committed != nil { // only the engine's goroutine may reorder the entries; see Table.promoteIfRead
+		v.table.entries.at(v.table.find(key)).read = true
+	}
 	return v.result(key, committed)
 }
 
