@@ -33,6 +33,9 @@ type hidden struct {
 	// masking is the time that the rule takes, and masked counts its calls.
 	masking time.Duration
 	masked  atomic.Int32
+	// latency is the time that a direct read takes, and served counts them.
+	latency time.Duration
+	served  atomic.Int32
 	// attributed is set once a transaction has had a caller.
 	attributed atomic.Bool
 }
@@ -65,6 +68,8 @@ func (h *hidden) level(txn.Caller, proto.Message) concern.Level {
 }
 
 func (h *hidden) local(_ context.Context, read tunnel.Read) (answers []tunnel.Answer, _ error) {
+	h.served.Add(1)
+	time.Sleep(h.latency)
 	for range read.Keys {
 		answers = append(answers, tunnel.Answer{Instance: &rkcyv1.Instance{Version: 1, Value: h.value}})
 	}
@@ -86,9 +91,52 @@ func (h *hidden) read(ctx context.Context, keys int) error {
 	for i := range keys {
 		in.Keys = append(in.Keys, strconv.Itoa(i))
 	}
-	ctx = txn.WithCaller(budget.With(ctx, h.account), txn.Caller{ID: "jwt:mallory", Name: "mallory", EndUser: true})
-	_, err := h.service.Read(ctx, in)
+	_, err := h.service.Read(h.asUser(ctx), in)
 	return err
+}
+
+func (h *hidden) asUser(ctx context.Context) context.Context {
+	return txn.WithCaller(budget.With(ctx, h.account), txn.Caller{ID: "jwt:mallory", Name: "mallory", EndUser: true})
+}
+
+// readLeased makes n leased reads at once.
+func (h *hidden) readLeased(ctx context.Context, n int) {
+	var reads sync.WaitGroup
+	for range n {
+		reads.Go(func() { h.service.ReadLeased(h.asUser(ctx), "a", "k") })
+	}
+	reads.Wait()
+}
+
+func TestMaskingOfLeasedReadsStopsAtTheBudget(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newHidden(t, 0, 500*time.Millisecond)
+		h.readLeased(t.Context(), 100)
+		if n := h.masked.Load(); n == 0 || n > 6 {
+			t.Errorf("%d instances were masked for 500 ms each, with a budget of 2 s", n)
+		}
+	})
+}
+
+func TestBurstOfLeasedReadsStopsAtTheBudget(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newHidden(t, 1_000_000, 0)
+		h.latency = time.Millisecond
+		h.readLeased(t.Context(), 200)
+		if n := h.served.Load(); n < 40 || n > 41+maxLogReads {
+			t.Errorf("%d MB were read, with a budget of 40", n)
+		}
+	})
+}
+
+func TestMembershipsNeedNoLeaseIfLeasedReadsAreOff(t *testing.T) {
+	h := newHidden(t, 0, 0)
+	h.service.cfg.TransactionsOnly = true
+	found := false
+	h.service.current(t.Context(), "a", []string{"k"}, func(string, *rkcyv1.Instance) { found = true })
+	if !found || h.served.Load() > 0 {
+		t.Errorf("found: %v, with %d direct reads", found, h.served.Load())
+	}
 }
 
 // The caller of a transaction can look up its status, which would show that a hidden instance exists.

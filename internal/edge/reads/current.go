@@ -19,8 +19,10 @@ func (s *Service) current(ctx context.Context, concern string, keys []string, ea
 	defer chunks.Wait()
 	for some := range slices.Chunk(keys, s.cfg.MaxKeys) {
 		chunks.Go(func() {
-			read := tunnel.Read{Concern: concern, Keys: some}
-			Linearizable(s.cfg.Runner)(ctx, concern, s.readDirectly(ctx, read, each), each)
+			if !s.cfg.TransactionsOnly { // a stale membership would hide the result even of a transaction from a new member
+				some = s.readDirectly(ctx, tunnel.Read{Concern: concern, Keys: some}, each)
+			}
+			Linearizable(s.cfg.Runner)(ctx, concern, some, each)
 		})
 	}
 }

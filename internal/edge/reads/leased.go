@@ -17,6 +17,17 @@ func (s *Service) ReadLeased(ctx context.Context, concern, key string) (_ txn.Re
 	if s.cfg.TransactionsOnly || s.cfg.Types[concern] == "" {
 		return txn.Result{}, false
 	}
+	// The price of a read is known only afterward, so a burst must not get far ahead of the caller's budget.
+	if account := budget.From(ctx); account != (budget.Account{}) {
+		release, err := s.userReads.Acquire(ctx, account)
+		if err != nil {
+			return txn.Result{}, false
+		}
+		defer release()
+		if account.Check() != nil {
+			return txn.Result{}, false
+		}
+	}
 	stored := s.cached(ctx, concern, key)
 	caller, rule := access.CallerFrom(ctx), s.cfg.Rules.Concern(concern)
 	if stored != nil && caller.EndUser && rule.Members != nil {
@@ -29,12 +40,16 @@ func (s *Service) ReadLeased(ctx context.Context, concern, key string) (_ txn.Re
 	if !caller.EndUser {
 		return result, true
 	}
+	turn, err := beginTurn(ctx, len(stored.GetValue()))
+	if err != nil {
+		return txn.Result{}, false
+	}
+	defer turn.End()
 	instance := rule.Decode(stored.GetValue())
 	switch rule.Level(caller, instance) {
 	case access.Full:
 		return result, true
 	case access.Shared:
-		var err error
 		result.Value, err = codec.Marshal(rule.Mask(instance))
 		return result, err == nil
 	default:
@@ -49,7 +64,11 @@ func (s *Service) ReadLeased(ctx context.Context, concern, key string) (_ txn.Re
 // erased just before it joined. One of the two is therefore read before and after the other, and must not have changed.
 func (s *Service) withMembership(ctx context.Context, concern, key string, first *rkcyv1.Instance) (*rkcyv1.Instance, txn.Caller) {
 	caller, rule := access.CallerFrom(ctx), s.cfg.Rules.Concern(concern)
-	caller.Tenant = rule.TenantOf(rule.Decode(first.GetValue()))
+	tenant, ok := tenantOf(ctx, rule, first)
+	if !ok {
+		return nil, caller
+	}
+	caller.Tenant = tenant
 	memberKey := rule.Members.Key(caller.Tenant, caller.Name)
 	if memberKey == "" { // nobody can be such a member, and the rule may still show the instance
 		caller.Role = ""
@@ -65,11 +84,23 @@ func (s *Service) withMembership(ctx context.Context, concern, key string, first
 		return second, caller
 	}
 	// A busy instance changes between any two reads, but a membership rarely does.
-	sameTenant := rule.TenantOf(rule.Decode(second.GetValue())) == caller.Tenant
-	if sameTenant && s.cached(ctx, rule.Members.Concern, memberKey).GetVersion() == membership.GetVersion() {
-		return second, caller
+	if now, ok := tenantOf(ctx, rule, second); !ok || now != tenant {
+		return nil, caller
 	}
-	return nil, caller
+	if s.cached(ctx, rule.Members.Concern, memberKey).GetVersion() != membership.GetVersion() {
+		return nil, caller
+	}
+	return second, caller
+}
+
+// tenantOf returns the tenant of an instance, unless the caller in ctx has left or cannot afford to have it decoded.
+func tenantOf(ctx context.Context, rule *access.Rule, stored *rkcyv1.Instance) (tenant string, ok bool) {
+	turn, err := beginTurn(ctx, len(stored.GetValue()))
+	if err != nil {
+		return "", false
+	}
+	defer turn.End()
+	return rule.TenantOf(rule.Decode(stored.GetValue())), true
 }
 
 // cached reads an instance from its owner's cache. It returns nil if the instance does not exist, or cannot be read there.
@@ -83,7 +114,9 @@ func (s *Service) cached(ctx context.Context, concern, key string) *rkcyv1.Insta
 		if !ok || owner.Tunnel == "" || s.cfg.Peers.Tunnel() == nil {
 			return nil
 		}
-		answers, _ = s.askOwner(ctx, owner.ID, read)
+		reading, cancel := outlastClient(ctx)
+		defer cancel()
+		answers, _ = s.askOwner(reading, owner.ID, read)
 	}
 	if len(answers) == 0 || answers[0].Instance.GetVersion() == 0 {
 		return nil

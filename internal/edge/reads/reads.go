@@ -39,7 +39,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// maxLogReads limits the concurrent read transactions of one request.
+// maxLogReads limits the concurrent read transactions of one request, and Service.userReads.
 const maxLogReads = 16
 
 // userKeysAtOnce is the number of instances that an end user's request fetches before their size is checked.
@@ -56,7 +56,7 @@ type Config struct {
 	Rules *access.Rules
 	// MaxKeys limits the keys in a request.
 	MaxKeys int
-	// TransactionsOnly keeps clients' reads from relying on leases.
+	// TransactionsOnly keeps all reads from relying on leases.
 	TransactionsOnly bool
 	// Runner runs reads through the log.
 	Runner txn.Runner
@@ -79,12 +79,13 @@ type Service struct {
 	cfg         Config
 	members     *memberships.Cache
 	remoteReads atomic.Uint64
-	logReads    semaphore.Keyed[budget.Account]
+	// userReads limits the reads for which a caller with a budget has not paid yet.
+	userReads semaphore.Keyed[budget.Account]
 }
 
 // New returns a Service.
 func New(cfg Config) *Service {
-	s := &Service{cfg: cfg, logReads: semaphore.Keyed[budget.Account]{Permits: maxLogReads}}
+	s := &Service{cfg: cfg, userReads: semaphore.Keyed[budget.Account]{Permits: maxLogReads}}
 	s.members = memberships.New(cfg.Rules, s.current)
 	return s
 }
@@ -271,7 +272,7 @@ func (s *Service) readThroughLog(ctx context.Context, concern string, out *edgev
 		release := func() {}
 		if account := budget.From(ctx); account != (budget.Account{}) && len(out.Results) > 1 {
 			var err error
-			if release, err = s.logReads.Acquire(ctx, account); err != nil {
+			if release, err = s.userReads.Acquire(ctx, account); err != nil {
 				_ = g.Wait() // the reads put their errors into the results
 				return txn.Errorf(errcode.Unavailable, "the request ended while it waited for the caller's other reads; try again")
 			}

@@ -17,15 +17,11 @@ import (
 // visible returns a result as the end user in ctx may see it. It omits the path that the read took, which can depend
 // on whether the instance exists.
 func (s *Service) visible(ctx context.Context, resolve access.Resolver, concern string, r *edgev1.ReadResult) (*edgev1.ReadResult, error) {
-	// Decoding and masking can cost far more than the bytes that the caller then gets.
-	turn := budget.From(ctx).NewTurn()
-	if err := turn.Begin(ctx); err != nil {
+	turn, err := beginTurn(ctx, len(r.GetInstance().GetValue()))
+	if err != nil {
 		return nil, err
 	}
 	defer turn.End()
-	if err := turn.AwaitRoom(ctx, len(r.GetInstance().GetValue())); err != nil {
-		return nil, err
-	}
 	out := &edgev1.ReadResult{Key: r.GetKey()}
 	switch {
 	case r.GetError() != nil:
@@ -42,6 +38,20 @@ func (s *Service) visible(ctx context.Context, resolve access.Resolver, concern 
 		}
 	}
 	return out, nil
+}
+
+// beginTurn waits until the caller in ctx may have an instance of the given size decoded and masked. That can cost far more
+// than the bytes that it then gets. The turn must be ended.
+func beginTurn(ctx context.Context, size int) (*budget.Turn, error) {
+	turn := budget.From(ctx).NewTurn()
+	if err := turn.Begin(ctx); err != nil {
+		return nil, err
+	}
+	if err := turn.AwaitRoom(ctx, size); err != nil {
+		turn.End()
+		return nil, err
+	}
+	return turn, nil
 }
 
 // exempt returns a Resolver whose waits are not charged to a turn. It is nil if resolve is.
