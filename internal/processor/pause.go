@@ -80,6 +80,7 @@ func (w *worker) applyPauses() {
 		name := w.p.served[tp.Topic].Name()
 		switch was, is := before.Has(name, tp.Partition), next.Has(name, tp.Partition); {
 		case is && !was:
+			w.p.views.close(tp) // first, because the release tells the next owner that it need not outwait the lease
 			w.stopFetching(tp)
 			w.restorer.cancel(tp)
 			reported := w.release([]logrecord.TopicPartition{tp})
