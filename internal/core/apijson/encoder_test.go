@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"math"
 	"math/rand/v2"
+	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/encoding/protojson"
@@ -103,6 +104,13 @@ func TestMarshalMatchesProtojsonOnRandomMessages(t *testing.T) {
 	}
 	if encoded <= rounds {
 		t.Errorf("only %d of %d messages had a JSON form", encoded, 2*rounds)
+	}
+}
+
+func TestLargeTextTakesLittleMoreMemoryThanItsLength(t *testing.T) {
+	got, err := apijson.Marshal(&samplev1.Sample{Text: strings.Repeat("x", 1<<20)})
+	if err != nil || cap(got) > len(got)*5/4 {
+		t.Errorf("%d bytes take %d, error %v", len(got), cap(got), err)
 	}
 }
 

@@ -13,13 +13,18 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
 )
 
+// maxSpareBytes limits how much room Marshal adds for names and punctuation in advance. An edge reserves only the length of a
+// response, which a slow client can keep in memory.
+const maxSpareBytes = 64 << 10
+
 // Marshal encodes m as compact JSON that includes unset fields. It fails if a JS_NUMBER is beyond 2^53, because a client
 // would round it.
 func Marshal(m proto.Message) ([]byte, error) {
 	if m == nil {
 		return []byte("{}"), nil
 	}
-	e := encoder{out: make([]byte, 0, 3*codec.Size(m)+64)} // a guess
+	size := codec.Size(m)
+	e := encoder{out: make([]byte, 0, size+min(2*size, maxSpareBytes)+64)} // a guess
 	e.message(m.ProtoReflect())
 	if err := cmp.Or(e.err, proto.CheckInitialized(m)); err != nil {
 		return nil, err
