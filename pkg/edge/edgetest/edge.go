@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"testing"
 	"time"
 
@@ -31,6 +32,8 @@ type Edge struct {
 }
 
 // Start starts an edge and waits until it is ready.
+//
+// It does not call service.Definition.Open. To test what that adds, such as accounts, use package platformtest.
 func Start(t testing.TB, cfg Config) *Edge {
 	t.Helper()
 	cfg = cfg.WithDefaults()
@@ -45,7 +48,12 @@ func Start(t testing.TB, cfg Config) *Edge {
 		e.tokens = devtoken.New()
 		cfg.Edge.Authenticator = e.tokens
 	}
-	server, err := edge.NewServer(cfg.Edge, e.faults, cfg.Services...)
+	// An opened service would need its keys, and its background work would use up the faults of the test.
+	services := slices.Clone(cfg.Services)
+	for i := range services {
+		services[i].Open = nil
+	}
+	server, err := edge.NewServer(cfg.Edge, e.faults, services...)
 	if err != nil {
 		t.Fatal(err)
 	}
