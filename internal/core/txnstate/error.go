@@ -138,6 +138,8 @@ func messageBeforeCause(e *txn.Error) string {
 	switch e.Code {
 	case errcode.Unavailable:
 		return "a part of the platform is unavailable; try again later"
+	case errcode.ResourceExhausted:
+		return "a part of the platform is overloaded; try again later"
 	case errcode.PermissionDenied:
 		return "the platform lacks a permission" + staffnote.New(`run "platform acls" to list the permissions that each role needs`)
 	default:

@@ -24,6 +24,7 @@ func TestRedactRemovesCause(t *testing.T) {
 			"instances cannot be read"},
 		"two causes":     {txn.Errorf(errcode.Unavailable, "the log: %w, %w", secret, secret), "the log"},
 		"only the cause": {txn.Errorf(errcode.Unavailable, "%w", secret), "a part of the platform is unavailable; try again later"},
+		"an overload":    {txn.Errorf(errcode.ResourceExhausted, "%w", secret), "a part of the platform is overloaded; try again later"},
 		"nested Error": {txn.Errorf(errcode.Unavailable, "%w", fmt.Errorf("x: %w",
 			txn.Errorf(errcode.Unavailable, "no broker is reachable: %w", secret))), "no broker is reachable"},
 		"wrapped":       {fmt.Errorf("handler: %w", txn.Errorf(errcode.DataLoss, "a gap: %w", secret)), "a gap"},

@@ -27,8 +27,8 @@ const (
 )
 
 var (
-	errHasRejected = errors.New("cannot be indexed or compared until its rejected rows are written")
-	errUndecodable = errors.New("cannot be read")
+	errHasRejected = errors.New("the table has rejected rows")
+	errUndecodable = errors.New("its data is invalid")
 )
 
 // checkRows returns an error unless the table of m has all changes up to the given position.
@@ -47,7 +47,9 @@ func checkRows(ctx context.Context, tx pgx.Tx, m rkcyimpl.Mapping, at storageapi
 	if err := tx.QueryRow(ctx, hasRejected, m.Concern).Scan(&rejected); err != nil || !rejected {
 		return err
 	}
-	return txn.Errorf(errcode.Unavailable, "table %s %w; the command \"status\" lists them", m.Table, errHasRejected)
+	return txn.Errorf(errcode.Unavailable,
+		`table %s cannot be indexed or compared until its rejected rows are written; the command "status" lists them: %w`,
+		m.Table, errHasRejected)
 }
 
 // indexedRows holds the key, the indexed value and the sort key of some rows, in parallel slices.
@@ -125,7 +127,7 @@ func decodeRows(m rkcyimpl.Mapping, rows [][]any) (keys []string, instances []pr
 		keys[i] = m.KeyOf(row)
 		instances[i], err = m.Decode(row)
 		if err != nil {
-			return nil, nil, txn.Errorf(errcode.Internal, "a row of table %s %w: %w",
+			return nil, nil, txn.Errorf(errcode.Internal, "a row of table %s cannot be read: %w: %w",
 				m.Table, errUndecodable, fmt.Errorf("%q: %w", keys[i], err))
 		}
 	}

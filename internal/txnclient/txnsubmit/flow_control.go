@@ -3,7 +3,6 @@ package txnsubmit
 import (
 	"container/heap"
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"sync"
@@ -36,8 +35,9 @@ const (
 	yieldInterval = 100 * time.Millisecond
 )
 
-// errNoTurn is the cause of a refusal by flow control.
-var errNoTurn = errors.New("writes arrive faster than they can be stored, and this one got no turn")
+// noTurnMessage is the message of a refusal by flow control. The error wraps no cause, because the edge would hide that
+// from the client, and log a failure for each refused write.
+const noTurnMessage = "writes arrive faster than they can be stored, and this one got no turn; nothing was submitted, try again later"
 
 // flowGate spaces out new writes while the primary database is overloaded; see docs/design/storage.md#flow-control. The
 // next turn goes to the waiting caller whose last turn is the oldest, so the writes that time out are those of the callers
@@ -251,7 +251,7 @@ func (c *Client) delayWrite(ctx context.Context) error {
 	case ctx.Err() != nil:
 		return notSubmitted(ctx.Err())
 	}
-	return txn.Errorf(errcode.ResourceExhausted, "%w; nothing was submitted, try again later", errNoTurn)
+	return txn.Errorf(errcode.ResourceExhausted, noTurnMessage)
 }
 
 // Background returns a runner for jobs, index builds and loads. Its writes yield to all others while the database has a
@@ -270,7 +270,9 @@ func (b background) Run(ctx context.Context, s txn.Step) (*txn.Result, error) {
 	_, hasDeadline := ctx.Deadline()
 	for {
 		// The caller would respond to a refusal with smaller batches, each of which needs a turn of its own.
-		if result, err := b.Client.Run(ctx, s); hasDeadline || !errors.Is(err, errNoTurn) {
+		result, err := b.Client.Run(ctx, s)
+		gotNoTurn := err != nil && txn.AsError(err).Message == noTurnMessage
+		if hasDeadline || !gotNoTurn {
 			return result, err
 		}
 		if err := supervise.Sleep(ctx, yieldInterval); err != nil {

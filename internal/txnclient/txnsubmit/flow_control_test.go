@@ -3,12 +3,14 @@ package txnsubmit
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -76,8 +78,12 @@ func TestFlowControlRefusesWriteBeforeItsDeadline(t *testing.T) {
 		}
 		short, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 		defer cancel()
-		if _, err := c.Submit(short, oneStep()); txn.CodeOf(err) != errcode.ResourceExhausted || isUnknown(err) || short.Err() != nil {
-			t.Errorf("got %v, want RESOURCE_EXHAUSTED before the deadline", err)
+		_, err := c.Submit(short, oneStep())
+		if txn.CodeOf(err) != errcode.ResourceExhausted || isUnknown(err) || short.Err() != nil {
+			t.Fatalf("got %v, want RESOURCE_EXHAUSTED before the deadline", err)
+		}
+		if told, id := txnstate.Redact(err); id != "" || !strings.Contains(told.Message, "got no turn") {
+			t.Errorf("the client is told %q, want the reason and no error ID", told)
 		}
 		if len(log.sent) != 1 {
 			t.Errorf("%d transactions were submitted, want 1", len(log.sent))
