@@ -148,21 +148,12 @@ func TestDrillOffsetsTopicHasOneReplica(t *testing.T) {
 	d, cluster := newKafkaDrill(t, apachekafka.Config{Brokers: 3, Properties: map[string]string{
 		"offsets.topic.num.partitions": "1", "offsets.topic.replication.factor": "1",
 	}})
-	admin := d.kafkaAdmin()
-	layout, err := admin.Layout(t.Context())
+	layout, err := d.kafkaAdmin().Layout(t.Context())
 	d.require(err)
 	single := layout.Topics[kafka.OffsetsTopic][0].Replicas
 	p := d.begin()
-	d.awaitStatusWithout("no_redundancy", "replicas_behind") // the first update has added the replicas
-
-	// An operator without the permission to reassign partitions would still have one.
-	d.require(admin.Reassign(t.Context(), []kafka.Assignment{{Topic: kafka.OffsetsTopic, Replicas: single}}))
-	testkit.Eventually(t, "status names the topic", func() error {
-		if r := d.command("status"); !strings.Contains(r.stdout, "min.insync.replicas: "+kafka.OffsetsTopic) {
-			return fmt.Errorf("exit code %d: %s%s", r.code, r.stdout, r.stderr)
-		}
-		return nil
-	})
+	d.command("status").want(t, 0, "min.insync.replicas: "+kafka.OffsetsTopic)
+	d.command("platform", "update").want(t, 0, "leaves them alone", `{"topic":"`+kafka.OffsetsTopic)
 	p.stop()
 	d.killBroker(cluster, int(single[0])-1)
 	d.wantRed(fmt.Sprintf("%s have no leader; start the brokers %v", kafka.OffsetsTopic, single))

@@ -68,11 +68,7 @@ func (a Action) String() string {
 		}
 		return fmt.Sprintf("change topic %s: %s", a.Topic.Name, strings.Join(settings, ", "))
 	case ActionAddReplicas:
-		var topics []string
-		for _, own := range a.Assignments {
-			topics = append(topics, own.Topic)
-		}
-		return "add replicas, which the brokers copy in the background, to " + strings.Join(slices.Compact(topics), ", ")
+		return "add replicas, which the brokers copy in the background, to " + strings.Join(topicsOf(a.Assignments), ", ")
 	default:
 		return fmt.Sprintf("publish version %d: %s", a.Version, strings.Join(a.Changes, "; "))
 	}

@@ -5,11 +5,14 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -63,8 +66,63 @@ func (u *Update) planReplicas(ctx context.Context, admin *kafka.Admin, layout ka
 	if err != nil {
 		return kafka.Unavailable(err)
 	}
-	u.Actions = append(u.Actions, Action{Kind: ActionAddReplicas, Assignments: addReplicas(u.Wanted, layout, racks)})
+	ours, left := divideAssignments(u.Wanted, layout, addReplicas(u.Wanted, layout, racks))
+	if len(ours) > 0 {
+		u.Actions = append(u.Actions, Action{Kind: ActionAddReplicas, Assignments: ours})
+	}
+	if len(left) > 0 {
+		u.Warnings = append(u.Warnings, fmt.Sprintf("Kafka's own topics have too few replicas (%s), but they serve the whole cluster, "+
+			"so this update leaves them alone; %s", strings.Join(topicsOf(left), ", "), reassignmentAdvice(left)))
+	}
 	return nil
+}
+
+// divideAssignments separates the assignments that an update makes from those that it leaves to the cluster's operator.
+// Kafka's internal topics serve every client of the cluster. They therefore grow only together with the platform's
+// topics, never as a side effect of a release, and only if the cluster shows no sign of another user.
+func divideAssignments(p *rkcyv1.PlatformConfig, layout kafka.Layout, all []kafka.Assignment) (ours, left []kafka.Assignment) {
+	for _, a := range all {
+		if slices.Contains(topology.InternalTopics(p), a.Topic) {
+			left = append(left, a)
+		} else {
+			ours = append(ours, a)
+		}
+	}
+	others := layout.PartitionCounts()
+	for _, topic := range ownTopics(p, layout) {
+		delete(others, topic)
+	}
+	for _, source := range p.GetSources() {
+		delete(others, source.GetTopic())
+	}
+	if len(ours) > 0 && len(others) == 0 {
+		return all, nil
+	}
+	return ours, left
+}
+
+// ownTopics returns the platform's topics that exist. They include those of retired generations, which are still read.
+func ownTopics(p *rkcyv1.PlatformConfig, layout kafka.Layout) []string {
+	prefix := topology.NewNames(p).Prefix() + "."
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(layout.Topics)), func(topic string) bool {
+		hasEvents := slices.ContainsFunc(p.GetEventTopics(), func(t *platformv1.EventTopic) bool { return t.GetName() == topic })
+		return !hasEvents && !strings.HasPrefix(topic, prefix)
+	})
+}
+
+// topicsOf returns the topics of assignments that are grouped by topic.
+func topicsOf(assignments []kafka.Assignment) (topics []string) {
+	for _, a := range assignments {
+		topics = append(topics, a.Topic)
+	}
+	return slices.Compact(topics)
+}
+
+// reassignmentAdvice tells an operator how to make assignments with Kafka's own tool.
+func reassignmentAdvice(assignments []kafka.Assignment) string {
+	list, _ := json.Marshal(assignments) // strings and numbers cannot fail
+	return fmt.Sprintf(`save this line in a file for "kafka-reassign-partitions --execute --reassignment-json-file": `+
+		`{"version":1,"partitions":%s}`, list)
 }
 
 // addReplicas returns new assignments for the partitions that have fewer replicas than p needs, if enough brokers are
@@ -97,8 +155,8 @@ func addReplicas(p *rkcyv1.PlatformConfig, layout kafka.Layout, racks map[int32]
 			out = append(out, kafka.Assignment{Topic: topic, Partition: int32(number), Replicas: replicas})
 		}
 	}
-	for _, spec := range topology.Topics(p) {
-		extend(spec.Name, spec.Replication)
+	for _, topic := range ownTopics(p, layout) {
+		extend(topic, int(p.GetReplicationFactor()))
 	}
 	for _, topic := range topology.InternalTopics(p) {
 		extend(topic, min(int(p.GetReplicationFactor()), topology.SafeReplicas))
@@ -116,10 +174,9 @@ func (u *Update) reassign(ctx context.Context, admin *kafka.Admin, assignments [
 	if err == nil {
 		return
 	}
-	list, _ := json.Marshal(assignments) // strings and numbers cannot fail
-	u.Warnings = append(u.Warnings, fmt.Sprintf("the replicas could not be added: %v; repeat the update as a principal that may alter "+
-		`the cluster, or save this line in a file for "kafka-reassign-partitions --execute --reassignment-json-file": `+
-		`{"version":1,"partitions":%s}`, err, list))
+	u.Warnings = append(u.Warnings, fmt.Sprintf(
+		"the replicas could not be added: %v; repeat the update as a principal that may alter the cluster, or %s",
+		err, reassignmentAdvice(assignments)))
 }
 
 // durabilityDrift returns the changes to a topic's settings that its real replicas call for. It never lowers

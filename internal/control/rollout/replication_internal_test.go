@@ -3,6 +3,7 @@ package rollout
 import (
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"testing"
 
@@ -86,6 +87,29 @@ func TestNewReplicasKeepTheLeaderAndSpreadOverRacks(t *testing.T) {
 	}
 	if got := addReplicas(p, layoutOf(p, []int32{1, 2}, kafka.Placement{Replicas: []int32{2}}), nil); got != nil {
 		t.Errorf("with two brokers, got %v", got)
+	}
+}
+
+func TestInternalTopicsGrowOnlyWithThePlatformOnItsOwnCluster(t *testing.T) {
+	p, brokers := replicated(3), []int32{1, 2, 3}
+	single := []kafka.Placement{{Replicas: []int32{1}}}
+	retired := topology.NewNames(p).Of("player", topology.KindStorage, 1)
+	for name, c := range map[string]struct {
+		singles    []string // the topics with one replica, besides the offsets topic
+		ours, left []string
+	}{
+		"a release":        {nil, nil, []string{kafka.OffsetsTopic}},
+		"growth":           {[]string{retired}, []string{retired, kafka.OffsetsTopic}, nil},
+		"a shared cluster": {[]string{retired, "invoices"}, []string{retired}, []string{kafka.OffsetsTopic}},
+	} {
+		layout := layoutOf(p, brokers, kafka.Placement{Replicas: brokers})
+		for _, topic := range append(c.singles, kafka.OffsetsTopic) {
+			layout.Topics[topic] = single
+		}
+		ours, left := divideAssignments(p, layout, addReplicas(p, layout, nil))
+		if !slices.Equal(topicsOf(ours), c.ours) || !slices.Equal(topicsOf(left), c.left) {
+			t.Errorf("%s: the update reassigns %v and leaves %v, want %v and %v", name, ours, left, c.ours, c.left)
+		}
 	}
 }
 

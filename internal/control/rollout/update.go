@@ -40,7 +40,7 @@ type Update struct {
 	Reason string
 	// Time is the new version's timestamp. It may be changed before Apply.
 	Time time.Time
-	// Warnings describes what Apply has left to the operator.
+	// Warnings describes what the update leaves to the operator. Apply may add more.
 	Warnings []string
 
 	log kafka.Config

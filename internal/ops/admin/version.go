@@ -116,7 +116,7 @@ func (s *versionAPI) publish(
 	}
 	out := &adminv1.UpdatePlatformResponse{
 		Platform: u.Wanted.GetName(), Environment: u.Wanted.GetEnvironment(), Result: "nothing_to_do",
-		Version: u.Current.GetVersion(),
+		Version: u.Current.GetVersion(), Warnings: u.Warnings,
 	}
 	for _, a := range u.Actions {
 		action := &adminv1.PlatformAction{Kind: string(a.Kind), Topic: a.Topic.Name, Changes: a.Changes, Text: a.String()}

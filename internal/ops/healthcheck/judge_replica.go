@@ -120,7 +120,7 @@ func (j *judge) checkRedundancy() {
 	if len(fragile) == 0 {
 		return
 	}
-	remedy := "run " + j.cfg.command("platform update") + ", which adds the missing replicas"
+	remedy := "run " + j.cfg.command("platform update") + ", which adds the missing replicas or prints how to"
 	if j.cfg.Router.Config().GetReplicationFactor() < topology.SafeReplicas {
 		remedy = "start at least three brokers, set replication_factor to 3, and " + remedy
 	}
