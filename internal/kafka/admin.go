@@ -35,6 +35,8 @@ type Admin struct {
 	located      map[string]bool       // topics whose leaders the library has looked up
 	visible      map[string]bool       // the results of VisibleTopics
 	listed       time.Time             // when VisibleTopics last listed all topics
+
+	machines atomic.Pointer[machinesAnswer] // the last result of Machines, or nil
 }
 
 // NewAdmin returns an Admin. It succeeds even if no broker is reachable; the methods then fail when

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -94,9 +95,31 @@ type Disk struct {
 	TotalBytes, FreeBytes int64
 }
 
+// machinesLife is how long an Admin repeats the result of Machines. Each query opens a new connection to every broker,
+// and a process checks the platform's health far more often than disks fill up.
+const machinesLife = 2 * time.Minute
+
+type machinesAnswer struct {
+	value   Machines
+	err     error
+	expires time.Time
+}
+
 // Machines describes the disks of the running brokers, and the controllers. It returns what it has learned even with an
-// error, and nothing if the client may not describe the cluster. It uses franz-go, since librdkafka lacks the requests.
+// error, and nothing if the client may not describe the cluster. The result may be two minutes old, and must not be
+// modified.
 func (a *Admin) Machines(ctx context.Context) (Machines, error) {
+	if last := a.machines.Load(); last != nil && time.Now().Before(last.expires) {
+		return last.value, last.err
+	}
+	m, err := a.describeMachines(ctx)
+	// Keep an error too, because the brokers log each failed authentication.
+	a.machines.Store(&machinesAnswer{value: m, err: err, expires: time.Now().Add(machinesLife)})
+	return m, err
+}
+
+// describeMachines uses franz-go, since librdkafka lacks the requests.
+func (a *Admin) describeMachines(ctx context.Context) (Machines, error) {
 	// Ask for the permissions first, or the brokers would log a denial for each check of the platform's health.
 	cluster, err := askController(ctx, a, func(ctx context.Context) (kafka.DescribeClusterResult, error) {
 		return a.a.DescribeCluster(ctx, kafka.SetAdminRequestTimeout(timeout(ctx)), kafka.SetAdminOptionIncludeAuthorizedOperations(true))

@@ -2,7 +2,7 @@
 // the reports of the live processes. The result is the status of the platform.
 //
 // A check has two phases. A collector asks the brokers and the databases for facts, and a judge derives the status from
-// those facts alone, without I/O. A check changes nothing, and keeps nothing for the next one.
+// those facts alone, without I/O. A check changes nothing.
 //
 // The package must not depend on the edge or the processor.
 package healthcheck
