@@ -30,6 +30,8 @@ type Losses struct {
 	Known []string
 	// Unknown describes what may be lost, but cannot be determined.
 	Unknown []string
+	// Unreadable lists those entries of Unknown that concern records which the brokers may well still have.
+	Unreadable []string
 	// Transactions lists the IDs of up to 10,000 committed or unfinished transactions that are lost.
 	Transactions []string
 }
@@ -71,6 +73,10 @@ type lossFinder struct {
 	ids map[string]bool
 	// saved is the set of the database's pending transactions, by binary ID.
 	saved map[string]bool
+	// stored holds the number of the last change that a storage partition or the database has.
+	stored map[logrecord.TopicPartition]uint64
+	// tails holds the journals that have been read. Many checkpoints name the same position.
+	tails map[engine.JournalPosition]*engine.Tail
 	out   Losses
 }
 
@@ -90,13 +96,16 @@ func findLosses(
 	}
 	defer reader.Close()
 	config := state.Current.GetConfig()
-	f := &lossFinder{admin: admin, reader: reader, names: names, topics: topics, ids: map[string]bool{}, saved: map[string]bool{}}
+	f := &lossFinder{
+		admin: admin, reader: reader, names: names, topics: topics, ids: map[string]bool{}, saved: map[string]bool{},
+		stored: map[logrecord.TopicPartition]uint64{}, tails: map[engine.JournalPosition]*engine.Tail{},
+	}
 	for _, v := range pending {
 		f.saved[string(v.GetVisit().GetTxn().GetId())] = true
 	}
 	if at.Log == topology.LogOf(config) { // a position in another log says nothing about this one, all of which is then lost
 		f.at = at
-		f.unknown("requests that no processor has read, and changes that a crashed processor left in its journal, are not counted")
+		f.unknown("requests and messages that no processor has read are not counted")
 		if at.Diverged != "" {
 			f.unknown("the counts may be wrong, because the database has diverged from the log: %s", at.Diverged)
 		}
@@ -141,6 +150,12 @@ func (f *lossFinder) unknown(format string, args ...any) {
 	f.out.Unknown = append(f.out.Unknown, fmt.Sprintf(format, args...))
 }
 
+// unreadable is like unknown, for a part of the log that exists.
+func (f *lossFinder) unreadable(format string, args ...any) {
+	f.unknown(format, args...)
+	f.out.Unreadable = append(f.out.Unreadable, fmt.Sprintf(format, args...))
+}
+
 // count adds an entry to Losses.Known that consists of the formatted description and the number n of lost items.
 // It does nothing if n is 0.
 func (f *lossFinder) count(n int64, format string, args ...any) {
@@ -166,8 +181,12 @@ type offsetRange struct {
 // Losses.Unknown and returns false. contents describes the topic's records in that entry, for example "dead
 // letters".
 func (f *lossFinder) rangeOf(ctx context.Context, topic string, partitions int32, contents string) (r offsetRange, ok bool) {
-	if f.topics[topic] < int(partitions) {
-		f.unknown("topic %s is missing or has no leader, so its %s cannot be listed", topic, contents)
+	switch n, exists := f.topics[topic]; {
+	case exists && n == 0:
+		f.unreadable("topic %s has a partition without a leader, so its %s cannot be listed", topic, contents)
+		return r, false
+	case n < int(partitions):
+		f.unknown("topic %s is missing or lacks partitions, so its %s cannot be listed", topic, contents)
 		return r, false
 	}
 	r.tps = logrecord.Partitions(topic, partitions)
@@ -177,7 +196,7 @@ func (f *lossFinder) rangeOf(ctx context.Context, topic string, partitions int32
 	r.low, lowErr = f.admin.LowWatermarks(ctx, r.tps)
 	r.end, endErr = f.admin.EndOffsets(ctx, r.tps)
 	if err := errors.Join(lowErr, endErr); err != nil {
-		f.unknown("the %s in topic %s cannot be listed: %v", contents, topic, err)
+		f.unreadable("the %s in topic %s cannot be listed: %v", contents, topic, err)
 		return r, false
 	}
 	return r, true
@@ -189,7 +208,7 @@ func (f *lossFinder) read(ctx context.Context, tp logrecord.TopicPartition, from
 		return
 	}
 	if _, err := f.reader.ReadUntil(ctx, tp, from, end, fn); err != nil {
-		f.unknown("%s[%d] cannot be read to its end: %v", tp.Topic, tp.Partition, err)
+		f.unreadable("%s[%d] cannot be read to its end: %v", tp.Topic, tp.Partition, err)
 	}
 }
 
@@ -239,6 +258,7 @@ func (f *lossFinder) storageTopic(ctx context.Context, c *rkcyv1.ConcernConfig, 
 			}
 			return nil
 		})
+		f.stored[tp] = last
 	}
 	f.count(changes, "acknowledged changes in %s that the database lacks", topic)
 	f.count(ended, "outcomes in %s of transactions that are still pending in the database, "+
@@ -251,7 +271,7 @@ func (f *lossFinder) storageTopic(ctx context.Context, c *rkcyv1.ConcernConfig, 
 		positions, err := f.admin.GroupPositions(limited, f.names.HandlerGroup(c.GetName(), h.GetName()), r.tps)
 		cancel()
 		if err != nil {
-			f.unknown("the progress of change handler %s in %s cannot be read: %v", h.GetName(), topic, err)
+			f.unreadable("the progress of change handler %s in %s cannot be read: %v", h.GetName(), topic, err)
 			continue
 		}
 		var records int64
@@ -264,17 +284,28 @@ func (f *lossFinder) storageTopic(ctx context.Context, c *rkcyv1.ConcernConfig, 
 }
 
 // stateTopic counts the unfinished transactions of a Concern that have no Pending record in the
-// database.
+// database, and the changes that are only in a journal. It must follow storageTopic.
 func (f *lossFinder) stateTopic(ctx context.Context, c *rkcyv1.ConcernConfig) {
 	r, ok := f.rangeOf(ctx, f.names.Of(c.GetName(), topology.KindState, c.GetGeneration()), c.GetPartitions(),
 		"timers, sagas and waiting transactions")
 	if !ok {
 		return
 	}
-	var sagas, timers, waiting int64
+	var sagas, timers, waiting, unsent int64
 	for _, tp := range r.tps {
 		state := engine.NewRestorer(tp, nil)
 		f.read(ctx, tp, r.low[tp], r.end[tp], state.AddState)
+		// An owner that has crashed may have acknowledged commits whose effects it has not sent to any other topic.
+		tail := f.tail(ctx, state.Checkpoint().TailStart())
+		for _, rec := range tail.State {
+			if rec.Topic != tp.Topic || rec.Partition != tp.Partition {
+				continue
+			}
+			if err := state.AddState(rec); err != nil {
+				f.unreadable("the journal of %s[%d] cannot be read: %v", tp.Topic, tp.Partition, err)
+			}
+		}
+		unsent += f.unsentChanges(c, tp.Partition, tail)
 		for _, live := range state.StateRecords() {
 			v := live.GetSuspendedVisit()
 			isCall := v.GetVisit().GetTxn().GetScheduled() != nil // storageTopic counts those that the database lacks
@@ -292,7 +323,59 @@ func (f *lossFinder) stateTopic(ctx context.Context, c *rkcyv1.ConcernConfig) {
 			}
 		}
 	}
+	f.count(unsent, "acknowledged changes of Concern %s that are only in the journal of a processor that has crashed "+
+		"(no replay saves them; start a processor first, and stop it in order)", c.GetName())
 	f.count(sagas, "running sagas in Concern %s that the database lacks", c.GetName())
 	f.count(timers, "delayed transactions in Concern %s that the database lacks", c.GetName())
 	f.count(waiting, "transactions that wait for a lock in Concern %s", c.GetName())
+}
+
+// tail returns the commits in a journal from a position on. Unlike a takeover, it does not seal the journal, because
+// planning changes nothing and the writer has stopped.
+func (f *lossFinder) tail(ctx context.Context, at engine.JournalPosition) *engine.Tail {
+	if t := f.tails[at]; t != nil {
+		return t
+	}
+	t, tp := engine.NewTail(at.From), at.Journal
+	f.tails[at] = t
+	if at.Writer == 0 { // the owner has released the partition in order
+		return t
+	}
+	r, ok := f.rangeOf(ctx, tp.Topic, tp.Partition+1, "latest commits")
+	if !ok {
+		return t
+	}
+	if at.From < r.low[tp] || at.From > r.end[tp] {
+		f.unknown("%s[%d] has the offsets %d to %d, but a checkpoint resumes at %d, so lost changes may be missing from the count",
+			tp.Topic, tp.Partition, r.low[tp], r.end[tp], at.From)
+	}
+	commits := logrecord.NewCommitAssembler(at.Writer, at.From)
+	f.read(ctx, tp, max(at.From, r.low[tp]), r.end[tp], func(rec logrecord.Record) error {
+		value, committed, err := commits.Add(rec.Offset, rec.Key, rec.Value)
+		if !committed {
+			return err
+		}
+		return t.Add(value)
+	})
+	return t
+}
+
+// unsentChanges returns the number of a partition's changes in a tail that neither the storage topic nor the database has.
+func (f *lossFinder) unsentChanges(c *rkcyv1.ConcernConfig, partition int32, tail *engine.Tail) (n int64) {
+	tp := logrecord.TopicPartition{Topic: f.names.Of(c.GetName(), topology.KindStorage, c.GetGeneration()), Partition: partition}
+	applied := f.at.Applied[storageapi.Partition{Concern: c.GetName(), Generation: c.GetGeneration(), Partition: partition}]
+	last := max(f.stored[tp], applied.Number) // the storage topic may be gone
+	for _, rec := range tail.Changes {
+		if rec.Topic != tp.Topic || rec.Partition != partition || rec.Sequence <= last {
+			continue
+		}
+		last = rec.Sequence // a commit can be appended twice
+		change, err := logrecord.DecodeChange(rec.Value)
+		if err == nil && change.GetOutcomes() != nil { // a block of outcome records is no change of a transaction
+			continue
+		}
+		n++
+		f.list(change.GetTxnId())
+	}
+	return n
 }

@@ -199,17 +199,22 @@ func Prepare(ctx context.Context, cfg Config) (*Plan, error) {
 // checkConsent sets p.NeedsConsent, and returns an error if the recovery would destroy what the operator could still save.
 // A confirmation is not enough for that, because every recovery needs one, and scripts skip it.
 func (p *Plan) checkConsent() error {
+	// What a stopped broker hides may be a loss too.
+	losses := slices.Concat(p.Losses.Known, p.Losses.Unreadable)
 	// An interrupted recovery has had the consent, and its old log can no longer be replayed.
-	p.NeedsConsent = len(p.Losses.Known) > 0 && p.cfg.Until.IsZero() && p.From.Diverged != unfinished
+	p.NeedsConsent = len(losses) > 0 && p.cfg.Until.IsZero() && p.From.Diverged != unfinished
 	if !p.NeedsConsent || p.cfg.AcceptLoss {
 		return nil
 	}
 	remedy := "pass --accept-loss to give that up"
-	if !p.cfg.Replay && p.old == p.From.Log {
+	switch {
+	case len(p.Losses.Unreadable) > 0:
+		remedy = "start any broker that is down, or " + remedy
+	case !p.cfg.Replay && p.old == p.From.Log:
 		remedy = `save its transactions with "--until now", or ` + remedy
 	}
 	return txn.Errorf(errcode.FailedPrecondition, "the old log has data that would be lost: %s; nothing was changed; "+
-		"review the loss with --dry-run, and %s", strings.Join(p.Losses.Known, "; "), remedy)
+		"review the loss with --dry-run, and %s", strings.Join(losses, "; "), remedy)
 }
 
 // primary returns the name of the primary storage target, and database the target itself.
