@@ -259,7 +259,7 @@ func TestInspectionCommands(t *testing.T) {
 		"--set", "storage.targets.main.dsn=postgres://anna:hidden@127.0.0.1:1/b"); strings.Contains(r.out+r.err, "hidden") {
 		t.Errorf("a password is shown: %s %s", r.out, r.err)
 	}
-	s.want(t, 0, []string{"only one replica"}, "status", "--deep")
+	s.want(t, 0, []string{"only one broker"}, "status", "--deep")
 
 	// Ended transactions are shown in full.
 	ended := s.want(t, 0, []string{

@@ -85,7 +85,8 @@ func (p *pair) send(ctx context.Context, c rpgv1.RpgServiceClient, key string) e
 		attempt, stop := context.WithTimeout(ctx, 30*time.Second)
 		_, err := c.Trade(attempt, trade{lhs: p.payer, rhs: p.payee, gold: 1}.request())
 		stop()
-		if code := status.Code(err); code != codes.Unavailable && code != codes.DeadlineExceeded && code != codes.Aborted {
+		code := status.Code(err)
+		if code != codes.Unavailable && code != codes.DeadlineExceeded && code != codes.Aborted && !audit.IsShed(err) {
 			return err
 		}
 		select {

@@ -29,13 +29,19 @@ func IsSlowLoad(err error) bool {
 	return rpcstatus.Of(err).Code() == codes.Unavailable && strings.Contains(err.Error(), "the database is unavailable")
 }
 
-// Call calls a gRPC method, and repeats the call for up to a minute while it fails because loading an instance
-// from the database timed out; see IsSlowLoad. It is only for real programs, whose limit for a load a test cannot raise.
+// IsShed reports whether flow control has refused a write, without effect, because the database has fallen behind. That
+// too can happen on a busy machine.
+func IsShed(err error) bool {
+	return rpcstatus.Of(err).Code() == codes.ResourceExhausted && strings.Contains(err.Error(), "got no turn")
+}
+
+// Call calls a gRPC method, and repeats the call for up to a minute while it fails because the database is slow; see
+// IsSlowLoad and IsShed. It is only for real programs, whose limit for a load a test cannot raise.
 // Clients are not told why a load has failed, so it logs each repetition; the program's log has the cause.
 func Call[In, Out any](ctx context.Context, call func(context.Context, In, ...grpc.CallOption) (Out, error), in In) (out Out, err error) {
 	for end := time.Now().Add(time.Minute); ; time.Sleep(250 * time.Millisecond) {
 		out, err = call(ctx, in)
-		if !IsSlowLoad(err) || time.Now().After(end) {
+		if slow := IsSlowLoad(err) || IsShed(err); !slow || time.Now().After(end) {
 			return out, err
 		}
 		log.Printf("repeating a call of %T: %v", in, err)
