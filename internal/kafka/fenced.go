@@ -25,6 +25,11 @@ const (
 	soleBrokerInterval = 5 * time.Second
 	// listTimeout is the time after which that request is sent to another broker.
 	listTimeout = time.Second
+	// minListed is how long a broker must have been listed before its absence counts. A fence takes longer, so it is then
+	// missing only from the list of a broker that lags, and alternating lists must not keep ending its connections.
+	minListed = 2 * time.Second
+	// resolveInterval is the time between two lookups of a broker's name. The first may have returned a former address.
+	resolveInterval = 30 * time.Second
 )
 
 // DisconnectFenced ends this process's connections to each broker that the cluster fences, until ctx is done. The clients
@@ -43,26 +48,17 @@ func DisconnectFenced(ctx context.Context, cfg Config) error {
 		return err
 	}
 	defer admin.Close()
-	// The names are resolved in advance, because that of a lost host may disappear with it.
-	known := map[kafka.BrokerMetadata][]netip.AddrPort{}
+	list := brokerList{resolve: resolve}
 	for interval := fencedInterval; supervise.Sleep(ctx, interval) == nil; {
 		meta, err := admin.a.GetMetadata(nil, false, int(quantity.CeilMs(listTimeout)))
 		if err != nil || len(meta.Brokers) == 0 { // others report an outage
 			continue
 		}
-		for broker, addrs := range known {
-			if !slices.Contains(meta.Brokers, broker) {
-				delete(known, broker)
-				ended := disconnect(addrs)
-				admin.cfg.Logger.InfoContext(ctx, "a broker has left the cluster", "broker", broker.ID, "connections", ended)
-				if cfg.Pool != nil {
-					cfg.Pool.fences.signal()
-				}
-			}
-		}
-		for _, broker := range meta.Brokers {
-			if len(known[broker]) == 0 {
-				known[broker] = resolve(ctx, broker)
+		for id, addrs := range list.update(ctx, meta.Brokers, time.Now()) {
+			ended := disconnect(addrs)
+			admin.cfg.Logger.InfoContext(ctx, "a broker has left the cluster", "broker", id, "connections", ended)
+			if cfg.Pool != nil {
+				cfg.Pool.fences.signal()
 			}
 		}
 		interval = fencedInterval
@@ -71,6 +67,53 @@ func DisconnectFenced(ctx context.Context, cfg Config) error {
 		}
 	}
 	return nil
+}
+
+// brokerList is the latest list of the brokers.
+type brokerList struct {
+	resolve func(context.Context, kafka.BrokerMetadata) []netip.AddrPort
+	// brokers is nil before the first update.
+	brokers map[kafka.BrokerMetadata]listedBroker
+}
+
+type listedBroker struct {
+	// addrs are looked up in advance, because the name of a lost host may disappear with it.
+	addrs    []netip.AddrPort
+	resolved time.Time
+	// since is when the broker entered the list, or zero if it was in the first one.
+	since time.Time
+}
+
+// update replaces the list. It returns the IDs of the brokers that have been fenced, with the addresses that only they had.
+func (l *brokerList) update(ctx context.Context, brokers []kafka.BrokerMetadata, now time.Time) map[int32][]netip.AddrPort {
+	current := map[kafka.BrokerMetadata]listedBroker{}
+	inUse := map[netip.AddrPort]bool{}
+	for _, broker := range brokers {
+		b, known := l.brokers[broker]
+		if !known && l.brokers != nil {
+			b.since = now
+		}
+		if now.Sub(b.resolved) >= resolveInterval {
+			b.resolved = now
+			if addrs := l.resolve(ctx, broker); len(addrs) > 0 {
+				b.addrs = addrs
+			}
+		}
+		current[broker] = b
+		for _, addr := range b.addrs {
+			inUse[addr] = true
+		}
+	}
+	fenced := map[int32][]netip.AddrPort{}
+	for broker, b := range l.brokers {
+		if _, listed := current[broker]; listed || now.Sub(b.since) < minListed {
+			continue
+		}
+		// A proxy that routes by name has one address for all brokers, and perhaps for the application's other servers.
+		fenced[broker.ID] = slices.DeleteFunc(b.addrs, func(addr netip.AddrPort) bool { return inUse[addr] })
+	}
+	l.brokers = current
+	return fenced
 }
 
 // refreshAfterFences makes a client look up its leaders after each fence, until ctx is done. By itself, the library does
@@ -132,9 +175,15 @@ func resolve(ctx context.Context, broker kafka.BrokerMetadata) (addrs []netip.Ad
 // disconnect shuts down the process's connections to the given addresses, and returns their number. To their owners, that
 // looks as if the peer had closed them. librdkafka offers no way to do this, so it searches the open files.
 func disconnect(addrs []netip.AddrPort) (n int) {
-	files, _ := os.ReadDir("/dev/fd") // without the list, the requests time out instead
-	for _, file := range files {
-		fd, err := strconv.Atoi(file.Name())
+	dir, err := os.Open("/dev/fd")
+	if err != nil { // the requests time out instead
+		return 0
+	}
+	// Unlike os.ReadDir, this examines no entry, which could fail for a descriptor that has just been closed.
+	names, _ := dir.Readdirnames(0)
+	_ = dir.Close()
+	for _, name := range names {
+		fd, err := strconv.Atoi(name)
 		if err != nil || !slices.Contains(addrs, peerOf(fd)) {
 			continue
 		}
