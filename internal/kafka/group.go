@@ -402,7 +402,7 @@ func (g *Group) check(e kafka.Error) error {
 	case e.Code() == kafka.ErrInvalidSessionTimeout:
 		return txn.Errorf(errcode.InvalidArgument, "kafka: the brokers rejected a session timeout of %v; it must be "+
 			"between their group.min.session.timeout.ms and group.max.session.timeout.ms (6 s and 30 min by default)",
-			g.group.SessionTimeout)
+			max(g.group.SessionTimeout, g.cfg.MinSession))
 	case e.Code() == kafka.ErrInconsistentGroupProtocol:
 		return g.protocolMismatch()
 	}

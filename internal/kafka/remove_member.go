@@ -42,6 +42,16 @@ func RemoveMember(ctx context.Context, cfg Config, group, id string) error {
 	return nil
 }
 
+// CanRemoveMembers reports whether RemoveMember has all the settings that a connection needs.
+func (c Config) CanRemoveMembers() bool {
+	for name := range c.Extra {
+		if name == "security.protocol" || strings.Contains(name, "sasl.") || strings.Contains(name, "ssl.") {
+			return false
+		}
+	}
+	return true
+}
+
 func (c Config) leaveGroup(ctx context.Context, group, id string) error {
 	client, err := c.franzClient(ctx)
 	if err != nil {

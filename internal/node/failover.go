@@ -32,7 +32,7 @@ const (
 // holds up their heartbeats. Their sessions must outlast that, so a failureDetector removes them instead.
 func (c Config) workLog() kafka.Config {
 	log := c.log()
-	if !c.Cluster.Off {
+	if !c.Cluster.Off && log.CanRemoveMembers() {
 		log.MinSession = min(5*c.SessionTimeout, longSession) // whoever shortens the timeout wants short waits throughout
 	}
 	return log
@@ -139,13 +139,21 @@ func (d *failureDetector) removeExpired(
 		if !known {
 			since = time.Now()
 		}
-		if responds[id] && time.Since(since) < d.cfg.SessionTimeout {
+		mayReturn := responds[id] && time.Since(since) < d.cfg.SessionTimeout
+		if mayReturn || !d.confirmExpired(ctx, id) {
 			spared[id] = since
 			return false
 		}
 		return true
 	})
 	return spared, ok && len(spared) == 0
+}
+
+// confirmExpired reports whether a process has no session now, while this one has. The description of a group can wait
+// many seconds for its coordinator, and then includes the processes that have started or returned in the meantime.
+func (d *failureDetector) confirmExpired(ctx context.Context, id string) bool {
+	alive, err := registry.Alive(ctx, d.admin, d.cfg.Platform.Names())
+	return err == nil && alive[d.id] && !alive[id]
 }
 
 // remove removes the chosen members from each of the process's groups. It returns false if that is worth repeating.

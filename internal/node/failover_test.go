@@ -1,13 +1,21 @@
 package node
 
 import (
+	"log/slog"
 	"slices"
 	"testing"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kfake"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/control/generation"
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -29,6 +37,69 @@ func TestRemovedProcessDoesNotRetaliate(t *testing.T) {
 		if got := mayRemove(kafka.GroupInfo{State: c.state, Members: members}, c.self, c.symptom); got != c.want {
 			t.Errorf("%+v: got %v", c, got)
 		}
+	}
+}
+
+// Nobody could remove the member of a crashed process, so every takeover would wait for the long session.
+func TestSessionStaysShortWithSecuritySettingsInExtra(t *testing.T) {
+	for name, want := range map[string]time.Duration{
+		"client.rack": longSession, "security.protocol": 0, "sasl.kerberos.keytab": 0, "ssl.key.password": 0,
+		"enable.ssl.certificate.verification": 0,
+	} {
+		file := &platformv1.File{Kafka: &platformv1.Kafka{Extra: map[string]string{name: "value"}}}
+		cfg := Config{Platform: platformfile.Config{File: file}, SessionTimeout: defaults.SessionTimeout}
+		if got := cfg.workLog().MinSession; got != want {
+			t.Errorf("with %s, workers have a session of at least %v, want %v", name, got, want)
+		}
+	}
+}
+
+func TestProcessThatStartsDuringCheckIsNotRemoved(t *testing.T) {
+	t.Parallel()
+	bootstrap := kafkatest.Cluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "topic")).ListenAddrs()[0]
+	file := &platformv1.File{Name: new("game"), Environment: new("test"), Kafka: &platformv1.Kafka{Bootstrap: &bootstrap}}
+	cfg := Config{Platform: platformfile.Config{File: file}, Roles: Roles{Processor: true}, Logger: slog.New(slog.DiscardHandler)}
+	admin, err := kafka.NewAdmin(cfg.log())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer admin.Close()
+	processes := func(group string) (ids []string) {
+		groups, _ := admin.DescribeGroups(t.Context(), []string{group}) // the result of a failure is never the expected one
+		for _, m := range groups[group].Members {
+			ids = append(ids, m.Process)
+		}
+		return ids
+	}
+	// The members stop polling once they have joined, so one that is removed does not return.
+	var members []*kafka.Group
+	join := func(group, id string) {
+		g, err := kafka.NewGroup(cfg.log(),
+			kafka.GroupConfig{Group: group, Topics: []string{"topic"}, Process: id, HeartbeatInterval: 100 * time.Millisecond,
+				SessionTimeout: 4 * time.Minute}, kafkatest.NopListener{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = g.Close() })
+		members = append(members, g)
+		testkit.Until(t, id+" has joined "+group, func() bool {
+			for _, m := range members {
+				_, _ = m.Poll(t.Context(), 1, 10*time.Millisecond)
+			}
+			return g.MemberID() != ""
+		})
+	}
+	names := cfg.Platform.Names()
+	join(names.MembersGroup(), "self")
+	join(names.MembersGroup(), "successor")
+	join(names.ProcessGroup(), "successor")
+	join(names.ProcessGroup(), "crashed")
+
+	p := &process{cfg: cfg, id: "self", versions: generation.NewTracker(), peers: peers.New(peers.Config{Off: true}, cfg.Logger)}
+	d := &failureDetector{process: p, admin: admin}
+	spared, _ := d.removeExpired(t.Context(), map[string]bool{"self": true}, nil) // as read before the successor started
+	if _, ok := spared["successor"]; !ok || !slices.Equal(processes(names.ProcessGroup()), []string{"successor"}) {
+		t.Errorf("spared %v, and the group has %v; want only the successor", spared, processes(names.ProcessGroup()))
 	}
 }
 
