@@ -360,7 +360,8 @@ func (r *Change) own(ctx context.Context) (err error) {
 		}
 		if ctx.Err() != nil {
 			return txn.Errorf(errcode.FailedPrecondition,
-				"not all processors stopped in time: %v; look for processes of an older version with the command \"status\"", holder)
+				"not all processors stopped in time: %v; look for processes of an older version with the command \"status\", "+
+					"or wait 30 s if they have crashed", holder)
 		}
 	}
 }
