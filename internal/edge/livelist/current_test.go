@@ -6,6 +6,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -185,6 +187,29 @@ func TestListGrowsByPagesWhileRowsArriveAndLeave(t *testing.T) {
 					t.Fatalf("row %d is %s, want %s", r.GetIndex(), r.GetKey(), key(next))
 				}
 				next--
+			}
+		}
+	})
+}
+
+// A client gives a stream up after 10 s without a whole event, and then starts its update over.
+func TestEventsOfLongListFitThroughSlowNetwork(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const bytesPerSecond = 8 << 10
+		w := newWorld(t, rkcyimpl.Concern{})
+		all := map[string]*rpgv1.Character{}
+		for i := range 2000 {
+			all[fmt.Sprint("k", i)] = &rpgv1.Character{}
+		}
+		w.commit(all)
+		w.apply()
+		c := w.client(txn.Caller{}, "").first(2000, "").subscribe(w.edge(0))
+		if err := c.failure(); err != nil || len(c.list.Rows) != len(all) {
+			t.Fatalf("got %d rows and the error %v", len(c.list.Rows), err)
+		}
+		for _, e := range c.events {
+			if size := proto.Size(e.Message()); size > 5*bytesPerSecond {
+				t.Errorf("an event has %d bytes", size)
 			}
 		}
 	})

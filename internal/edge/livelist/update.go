@@ -15,6 +15,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/logreader"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -24,8 +25,11 @@ import (
 const (
 	// positionBytes is the length of the hash in a position.
 	positionBytes = 12
-	// partBytes is the size of the rows above which an update continues in another event.
-	partBytes = 256 << 10
+	// partBytes is the size of the rows above which an update continues in another event. Clients take 10 s without a
+	// whole event for a dead connection, so on a slow network, a list with larger events would never load.
+	partBytes = 32 << 10
+	// rowBytes estimates what an event has for a row besides its key and its instance.
+	rowBytes = 100
 )
 
 // state is the list of a window at one cut. It is safe for concurrent use.
@@ -89,11 +93,13 @@ func diff[T any](had map[string]T, rows []*row, same func(T, *row) bool) []*part
 			continue
 		}
 		last := parts[len(parts)-1]
-		if size > 0 && size+r.size > partBytes {
+		// The exact size would let a subscriber measure hidden fields by where the events end.
+		added := rowBytes + len(r.key) + admission.Coarse(r.size)
+		if size > 0 && size+added > partBytes {
 			last.more, last, size = true, &part{}, 0
 			parts = append(parts, last)
 		}
-		last.rows, size = append(last.rows, placed{r, uint32(i)}), size+r.size // a list has at most maxLimit rows
+		last.rows, size = append(last.rows, placed{r, uint32(i)}), size+added // a list has at most maxLimit rows
 	}
 	parts[0].removed = slices.Sorted(maps.Keys(had))
 	return parts
