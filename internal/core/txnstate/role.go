@@ -7,6 +7,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -91,6 +92,12 @@ func SharerOf(s *rkcyv1.Step) string {
 func AwaitsSharers(v *rkcyv1.Visit) bool {
 	isOutstanding := func(s *rkcyv1.Step) bool { return s.GetResult() == nil && SharerOf(s) != "" }
 	return len(v.GetTxn().GetSharers()) > 0 && slices.ContainsFunc(v.GetSteps(), isOutstanding)
+}
+
+// lacksMembership reports whether v has failed with err, which may be nil, because the membership of its caller or of a sharer
+// could not be loaded. The error of a load always has an id.
+func lacksMembership(v *rkcyv1.Visit, err *rkcyv1.Error) bool {
+	return err.GetDetails()[errdetail.ErrorID] != "" && Target(v).GetCommand() == txnctx.CommandRole
 }
 
 // addRoleChecks adds the roles that the attempt of v has read to its read set.

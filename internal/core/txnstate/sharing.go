@@ -103,6 +103,8 @@ func (a *Audience) MayHaveCaused(err error, reads *rkcyv1.ReadSet) bool {
 	if err == nil || len(a.Sharers) == 0 {
 		return false
 	}
-	lacksSharer := func(check *rkcyv1.RoleCheck) bool { return len(check.GetSharers()) < len(a.Sharers) }
-	return txn.AsError(err).Details[errdetail.LimitBytes] != "" || slices.ContainsFunc(reads.GetRoles(), lacksSharer)
+	// That a sharer's role is missing from reads proves nothing: a user can choose a name that no membership can have.
+	details := txn.AsError(err).Details
+	mayLackMembership := reads.GetCaller() && details[errdetail.ErrorID] != "" // see lacksMembership
+	return details[errdetail.LimitBytes] != "" || mayLackMembership
 }

@@ -93,6 +93,9 @@ func response(v *rkcyv1.Visit, r *rkcyv1.Response) *rkcyv1.Response {
 	}
 	if IsLive(v.GetTxn()) {
 		r.Reads = readSetOf(v)
+		if lacksMembership(v, r.GetError()) { // another caller's run might not have needed that row
+			r.Reads.Caller = true
+		}
 	}
 	call := v.GetTxn().GetCall()
 	r.Function, r.Concern, r.Command = call.GetFunction(), call.GetConcern(), call.GetCommand()

@@ -177,11 +177,11 @@ func TestSharedRunOutlastsItsLeaderAndImpatientRiders(t *testing.T) {
 
 func TestRefusedRunFailsNoRider(t *testing.T) {
 	tooLarge := txn.Errorf(errcode.InvalidArgument, "too large").With(errdetail.LimitBytes, "1")
-	damaged := txn.Errorf(errcode.DataLoss, "the row of a sharer's membership is damaged")
+	damaged := txn.Errorf(errcode.DataLoss, "the row of a sharer's membership is damaged").With(errdetail.ErrorID, "1")
 	for refusal, reads := range map[*txn.Error]*rkcyv1.ReadSet{
 		budget.Exhausted(time.Second): {},
 		tooLarge:                      {},
-		damaged:                       {Roles: []*rkcyv1.RoleCheck{{Tenant: "acme", Role: "VIEWER"}}},
+		damaged:                       {Caller: true},
 	} {
 		withReaders(t, func(_ *testing.T, r readers) {
 			run, calls := r.crowd(r.as("ann"), r.as("bob"), r.as("cat"))
