@@ -76,10 +76,11 @@ func TestChangeThatIsOnlyInTheJournalIsALoss(t *testing.T) {
 	const writer = 7
 	journal := logrecord.TopicPartition{Topic: names.JournalTopic()}
 	commit := func(sequence uint64, id txn.ID) logrecord.Record {
-		return logrecord.Record{Topic: journal.Topic, Key: logrecord.JournalKey(logrecord.JournalWhole, writer), Value: encode(&rkcyv1.Commit{
+		value := encode(&rkcyv1.Commit{
 			Topics:  []string{names.StorageTopic("player")},
 			Changes: []*rkcyv1.CommittedRecord{{Sequence: sequence, Value: encode(&rkcyv1.Change{TxnId: id[:]})}},
-		})}
+		})
+		return logrecord.Record{Topic: journal.Topic, Key: logrecord.JournalKey(logrecord.JournalWhole, writer), Value: value}
 	}
 	lost := txn.NewID()
 	must((&Plan{cfg: Config{Log: log}}).write(t.Context(), []logrecord.Record{
