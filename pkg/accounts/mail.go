@@ -90,8 +90,8 @@ func (m *mailer) deliver(ctx context.Context, in *pb.MailInput) error {
 	link := fmt.Sprintf("%s#%s=%s.%s", m.linkURL, strings.ToLower(in.GetPurpose().String()), keyOf(out.GetUser().GetId()), secret)
 	// The recipient is the stored address. The one in the request may be another mailbox that has the same normal form.
 	mail := Mail{To: userOf(out.GetUser()), Reset: in.GetPurpose() == pb.Link_RESET, Link: link}
-	if m.inDevelopment() {
-		m.host.Logger.InfoContext(ctx, "accounts: in development, links are printed", "to", mail.To.Email, "link", link)
+	if m.inDevelopment() { // "run --embedded" hides what is below a warning
+		m.host.Logger.WarnContext(ctx, "accounts: in development, links are printed", "to", mail.To.Email, "link", link)
 	}
 	if m.send == nil {
 		return nil
