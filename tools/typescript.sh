@@ -70,7 +70,7 @@ bundle() {
 }
 
 tickets=examples/tickets
-sources=$(find proto examples/{rpg,exchange}/{proto,web} "$tickets"/{proto,seats.ts} test/guide/testdata/page.ts \
+sources=$(find proto examples/{rpg,exchange}/{proto,web} "$tickets"/{proto,web/src/seats.ts} test/guide/testdata/page.ts \
 	clients/typescript tools/{typescript.sh,bundle.mjs} \
 	\( -name gen -o -name dist -o -name build -o -name node_modules \) -prune -o -type f ! -name '*.go' -exec cksum {} + | sort | cksum)
 if [ "$(cat node_modules/.built 2>/dev/null)" != "$sources" ] || [ ! -d clients/typescript/dist ]; then
@@ -84,7 +84,7 @@ if [ "$(cat node_modules/.built 2>/dev/null)" != "$sources" ] || [ ! -d clients/
 	types clients/typescript/test/gen -I clients/typescript/test {test,sample}.proto rkcy/v1/options.proto google/api/{annotations,http}.proto
 	# The examples of the README and the guides are type-checked with the client's tests.
 	types clients/typescript/test/gen/readme/gen -I "$tickets/proto" tickets/v1/app.proto "${imports[@]}"
-	cp "$tickets/seats.ts" test/guide/testdata/page.ts clients/typescript/test/gen/readme
+	cp "$tickets/web/src/seats.ts" test/guide/testdata/page.ts clients/typescript/test/gen/readme
 	npm run --silent build --workspace clients/typescript
 	echo "$sources" >node_modules/.built
 fi

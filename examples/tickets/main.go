@@ -2,6 +2,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"embed"
 	"io/fs"
@@ -10,6 +11,7 @@ import (
 
 	pb "github.com/rocketcycle/rocketcycle/examples/tickets/proto/tickets/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/accounts"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/frontend"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/embedded"
@@ -18,7 +20,7 @@ import (
 //go:embed platform.yaml
 var platformFile []byte
 
-//go:embed db/migrations
+//go:embed db/migrations all:web/dist
 var files embed.FS
 
 func main() { os.Exit(cli.Main(application())) }
@@ -30,18 +32,14 @@ func application() platform.Application {
 		Concerns:       []platform.Concern{pb.NewShow(nil), pb.NewSeat(Seat{Payments: &Provider{}})},
 		Services:       []platform.Service{pb.NewTicketsService(Service{})},
 		ChangeHandlers: []platform.ChangeHandler{platform.OnChange("mails", mailTicket)},
+		Frontend:       frontend.New(frontend.Config{Files: files, Dir: "web/dist", Hashed: "assets"}),
 		Migrations:     migrations,
 		PlatformFile:   platformFile,
 		Embedded:       embedded.Servers{},
 	}
-	accounts.Add(&app, accounts.Config{Send: mailLink, LinkURL: "http://localhost:11370/account"})
+	page := cmp.Or(os.Getenv("PUBLIC_URL"), "http://localhost:11370") + "/"
+	accounts.Add(&app, accounts.Config{Send: accounts.SMTPFromEnv(), LinkURL: page})
 	return app
-}
-
-// mailLink stands in for a mail service, which would send m.Link to m.To.Email.
-func mailLink(ctx context.Context, m accounts.Mail) error {
-	slog.InfoContext(ctx, "link sent", "user", m.To.ID, "reset", m.Reset)
-	return nil
 }
 
 func mailTicket(ctx context.Context, c platform.Change[*pb.Seat]) error {

@@ -4,6 +4,10 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net"
+	"net/http"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"path/filepath"
 	"time"
@@ -27,14 +31,40 @@ type devFlags struct {
 	// migrations makes the process use the servers of another one. It reads the migrations from this directory, and
 	// adds those that are missing.
 	migrations string
+	// page is the address of the development server that takes the place of the application's front end.
+	page string
 }
 
 func (f *devFlags) add(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.BoolVar(&f.servers, "dev-servers", false, "run only the embedded servers")
 	flags.StringVar(&f.migrations, "dev-migrations", "", "use the running embedded servers, and draft into this directory")
+	flags.StringVar(&f.page, "dev-page", "", "get the front end from the development server at this address")
+	_ = flags.MarkHidden("dev-page")
 	_ = flags.MarkHidden("dev-servers")
 	_ = flags.MarkHidden("dev-migrations")
+}
+
+// pageProxy returns a front end that passes each request on to the development server at an address.
+func pageProxy(address string) http.Handler {
+	// That server may still be starting, or restarting after a change to its settings.
+	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
+		ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+		defer cancel()
+		for {
+			conn, err := new(net.Dialer).DialContext(ctx, network, address)
+			if err == nil || supervise.Sleep(ctx, 100*time.Millisecond) != nil {
+				return conn, err
+			}
+		}
+	}
+	return &httputil.ReverseProxy{
+		Rewrite:   func(r *httputil.ProxyRequest) { r.SetURL(&url.URL{Scheme: "http", Host: address}) },
+		Transport: &http.Transport{DialContext: dial},
+		ErrorHandler: func(w http.ResponseWriter, _ *http.Request, err error) {
+			http.Error(w, "Vite does not respond; see the output of make dev: "+err.Error(), http.StatusBadGateway)
+		},
+	}
 }
 
 // joinEmbedded returns the servers that another process runs in dir.

@@ -266,6 +266,9 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 	if f.dev.migrations != "" {
 		app.Migrations = os.DirFS(f.dev.migrations)
 	}
+	if f.dev.page != "" && app.Frontend != nil {
+		app.Frontend = pageProxy(f.dev.page)
+	}
 	if f.embedded || f.update {
 		if err := prepare(ctx, app, cfg, logger, f.dev.migrations, out); err != nil {
 			dataDiffers := errors.Is(err, pgmigrate.ErrDiverged) || errors.Is(err, pg.ErrMisread)

@@ -6,6 +6,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/chromedp/chromedp"
+
+	"github.com/rocketcycle/rocketcycle/test/internal/browser"
 )
 
 // ticketPages lists the guides whose commands and diffs apply to the box office in examples/tickets, in the order in
@@ -47,4 +51,31 @@ func TestTickets(t *testing.T) {
 	if out, code := a.shell("make test"); code != 0 {
 		t.Error(out)
 	}
+	buySeats(a)
+}
+
+// buySeats uses the box office's page, while another customer reserves seats.
+func buySeats(a *apprentice) {
+	b := tab{a.t, browser.New(a.t, "Failed to load resource")}
+	b.check(chromedp.Do(b.ctx, chromedp.Navigate("http://"+a.game.names["localhost:11370"]+"/#signup")))
+	b.submit("#signup", "email", "dora@example.com", "password", "three green teapots")
+	b.submit("#sample")
+	b.await("#heading", "The Tempest: 98 seats left")
+	for _, command := range []string{
+		"platform token emil > emil.token",
+		"edge reserve show_id=tempest count=5 --token-file emil.token",
+		"edge buy seat_id=tempest-a5 card=visa --token-file emil.token",
+	} {
+		if out, code := a.shell("build/tickets " + command); code != 0 {
+			a.t.Fatal(out)
+		}
+	}
+	b.await("#tempest-a5.sold", "A5")
+	b.check(chromedp.Do(b.ctx, chromedp.Click("#tempest-c7")))
+	b.submit("#buy")
+	b.await("#own", "C7 $60 paid")
+	b.submit("#reserve", "count", "2")
+	b.await("#heading", "The Tempest: 89 seats left")
+	b.await("#own", "Give back")
+	b.checkWidths()
 }

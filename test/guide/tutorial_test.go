@@ -7,6 +7,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -32,6 +33,7 @@ type apprentice struct {
 	game *game // the application started by "make run" or "make dev"
 	stop func()
 	dev  *childproc.Output
+	log  lockedBuffer // the output of "make run"
 }
 
 func newApprentice(t *testing.T) *apprentice {
@@ -125,7 +127,8 @@ func (a *apprentice) run() (string, int) {
 	name := filepath.Base(a.dir)
 	cmd := exec.Command(filepath.Join(a.dir, "build", name), "run", "--embedded",
 		"--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--ready-file", ready)
-	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = a.dir, a.env, a.t.Output(), a.t.Output()
+	output := io.MultiWriter(a.t.Output(), &a.log)
+	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = a.dir, a.env, output, output
 	if err := cmd.Start(); err != nil {
 		a.t.Fatal(err)
 	}
@@ -195,11 +198,11 @@ const readyText = "ready http="
 // saved waits until "make dev" has dealt with a changed file. The project need not compile after each single change.
 func (a *apprentice) saved(f Fence) {
 	a.t.Helper()
-	if a.dev == nil || strings.HasSuffix(f.Path, "_test.go") {
+	if a.dev == nil || strings.HasSuffix(f.Path, "_test.go") || strings.HasPrefix(f.Path, "web/") { // these cause no restart
 		return
 	}
 	out := a.dev.Await(readyText, "is still running", "waiting for a change")
-	if strings.Contains(out, "the page was not built") || strings.Contains(out, "the page has errors") {
+	if strings.Contains(out, "the page was not built") || strings.Contains(out, "error TS") {
 		a.t.Errorf("%v: %s", f, out)
 	}
 }
@@ -216,13 +219,31 @@ func (b tab) await(selector, want string) {
 	want = strings.Join(strings.Fields(want), " ")
 	for late := time.Now().Add(2 * time.Minute); ; time.Sleep(100 * time.Millisecond) {
 		text, err := chromedp.Run(b.ctx, chromedp.Evaluate[string](fmt.Sprintf("document.querySelector(%q).innerText", selector)))
-		if strings.Contains(strings.Join(strings.Fields(text), " "), want) {
+		if err == nil && strings.Contains(strings.Join(strings.Fields(text), " "), want) {
 			return
 		}
 		if time.Now().After(late) {
 			b.t.Fatalf("%s shows %q, %v; want %q", selector, text, err, want)
 		}
 	}
+}
+
+func (b tab) eval(script string) string {
+	b.t.Helper()
+	result, err := chromedp.Run(b.ctx, chromedp.Evaluate[string](script))
+	b.check(err)
+	return result
+}
+
+// submit waits for a form, fills in the fields, which are pairs of a name and a value, and sends it.
+func (b tab) submit(form string, fields ...string) {
+	b.t.Helper()
+	b.await(form+" button:enabled", "")
+	script := fmt.Sprintf("form = document.querySelector(%q);", form)
+	for field := range slices.Chunk(fields, 2) {
+		script += fmt.Sprintf("form.elements[%q].value = %q;", field[0], field[1])
+	}
+	b.eval(script + `form.requestSubmit(); ""`)
 }
 
 func (b tab) check(err error) {
@@ -232,7 +253,7 @@ func (b tab) check(err error) {
 	}
 }
 
-var screenshots = flag.String("screenshots", "", "directory for pictures of the tutorial's page")
+var screenshots = flag.String("screenshots", "", "directory for pictures of the pages")
 
 // checkWidths checks that the page fits a desktop and a phone.
 func (b tab) checkWidths() {
@@ -243,7 +264,7 @@ func (b tab) checkWidths() {
 		}
 		if *screenshots != "" {
 			picture := must(chromedp.Run(b.ctx, chromedp.CaptureScreenshot()))
-			b.check(os.WriteFile(filepath.Join(*screenshots, fmt.Sprint(width, ".png")), picture, 0o600))
+			b.check(os.WriteFile(filepath.Join(*screenshots, fmt.Sprint(b.t.Name(), "-", width, ".png")), picture, 0o600))
 		}
 	}
 }
@@ -302,6 +323,7 @@ func TestTutorial(t *testing.T) {
 		b.check(chromedp.Do(b.ctx, chromedp.Navigate("http://"+a.game.names["localhost:11370"])))
 	}
 	ids, n := map[string]string{}, 0
+	checks := 0
 	for _, f := range Fences(t, page) {
 		switch f.Language {
 		case "console":
@@ -320,11 +342,13 @@ func TestTutorial(t *testing.T) {
 			a.write(f)
 		case "diff":
 			a.patch(f)
-			if strings.HasPrefix(f.Path, "web/") {
-				load()
-			}
 		case "text":
 			b.await("#accounts", strings.Join(f.Text, " "))
+			// Neither an edit of the page nor a restart of the program reloads it.
+			if count := b.eval(`String(window.checks = (window.checks ?? 0) + 1)`); count != fmt.Sprint(checks+1) {
+				t.Errorf("%v: the page has been reloaded", f)
+			}
+			checks++
 		default:
 			t.Errorf("%v: unsupported block language %q", f, f.Language)
 		}
@@ -340,9 +364,9 @@ func TestTutorial(t *testing.T) {
 	b.await("#accounts", "alice 40")
 	b.check(chromedp.Do(b.ctx, chromedp.Click("#transfer button")))
 	b.await("#accounts", "alice 30")
-	b.await("#message", "Done")
+	b.await("#transfer output", "Done")
 	b.check(chromedp.Do(b.ctx, chromedp.Click("#create button")))
-	b.await("#message", "exists")
+	b.await("#create output", "exists")
 	b.checkWidths()
 }
 

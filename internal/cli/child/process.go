@@ -41,6 +41,8 @@ type Config struct {
 	// Program is the path of the executable, and Name its name in the list of processes.
 	Program, Name string
 	Args, Env     []string
+	// Dir, if set, is the working directory, in which a relative Program is found.
+	Dir string
 	// RestartArgs, if set, returns further arguments for restarts, given the fields of the first ready line.
 	RestartArgs func(ready map[string]string) []string
 	// Role prefixes each line in Outputs, in the ANSI color Color.
@@ -212,6 +214,7 @@ func (c *Process) run(ctx context.Context) error {
 	cmd := exec.Command(c.cfg.Program, c.cfg.Args...)
 	cmd.Args[0] = c.cfg.Name
 	cmd.Env = c.cfg.Env
+	cmd.Dir = c.cfg.Dir
 	cmd.SysProcAttr = endWithParent()
 	lease, err := cmd.StdinPipe()
 	if err != nil {

@@ -14,7 +14,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 
@@ -60,11 +59,13 @@ type Step struct {
 	Run   func(*cobra.Command) error
 	// Optional means that the program is built even if the step fails.
 	Optional bool
-	// Check, if not nil, starts after each successful run. Nothing waits for it, and its error is only printed.
-	Check func(context.Context) error
+	// Helpers, which only an optional step may have, takes the place of Run. It returns programs that run until the
+	// step runs again, and the flags with which the project's program finds them.
+	Helpers func(context.Context) (programs []child.Config, runFlags []string, _ error)
 
-	// stopCheck ends the last check, and waits for that. It is nil before the first one.
-	stopCheck func()
+	// running and runFlags hold the last result of Helpers.
+	running  []*child.Process
+	runFlags []string
 	// done holds the files that the last successful run has read.
 	done sources
 }
@@ -78,10 +79,12 @@ func Command(steps ...Step) *cobra.Command {
 		Long: `Run the project in the working directory, as with "run --embedded", and watch its sources,
 including embedded files and the modules that go.mod replaces with directories.
 
-After each change, the command generates the code, builds the web page and the program, drafts
+After each change, the command generates the code, builds the program, drafts
 and applies a migration for new tables, columns and indexes, and replaces the running program.
 The broker and PostgreSQL keep running. If a step other than the page fails, the previous
 program stays. After "kill -9", the program is built and started again.
+
+The web page comes from Vite, at the program's own address. A change to it needs no restart.
 
 The program has no debug information, unless GOFLAGS sets -ldflags or -gcflags.
 
@@ -117,7 +120,7 @@ func (d *devLoop) run(ctx context.Context) error {
 		d.app.Halt()
 		d.servers.Halt()
 		for i := range d.steps {
-			d.steps[i].endCheck()
+			d.steps[i].haltHelpers()
 		}
 	}()
 	for last := d.scan(); ctx.Err() == nil; time.Sleep(pollInterval) {
@@ -171,7 +174,11 @@ func (d *devLoop) update(ctx context.Context, now sources) error {
 		}
 		d.servers = servers
 	}
-	next := d.start(ctx, "app", "--dev-migrations", d.migrations)
+	flags := []string{"--dev-migrations", d.migrations}
+	for _, step := range d.steps {
+		flags = append(flags, step.runFlags...)
+	}
+	next := d.start(ctx, "app", flags...)
 	err := next.Await(ctx, next.Prepared())
 	// The program reads its drafts from the directory, so they need no build either.
 	maps.Copy(d.seen, d.scan().only(func(path string) bool {
@@ -192,14 +199,12 @@ func (d *devLoop) generate(ctx context.Context, now sources) error {
 	for i := range d.steps {
 		step := &d.steps[i]
 		read := now.only(filepath.IsLocal).only(step.Reads)
-		if maps.Equal(read, step.done) {
+		if maps.Equal(read, step.done) && !slices.ContainsFunc(step.running, (*child.Process).Exited) {
 			continue
 		}
-		step.endCheck() // it reads the files that the step replaces
-		switch err := step.Run(d.cmd); {
+		switch err := d.runStep(ctx, step); {
 		case err == nil:
 			step.done = read
-			d.startCheck(ctx, step)
 		case step.Optional:
 			d.printf("%v", err)
 		default:
@@ -210,28 +215,28 @@ func (d *devLoop) generate(ctx context.Context, now sources) error {
 	return nil
 }
 
-// startCheck runs the check of a step, if it has one, in the background.
-func (d *devLoop) startCheck(ctx context.Context, step *Step) {
-	if step.Check == nil {
-		return
+// runStep runs a step, and replaces its helpers.
+func (d *devLoop) runStep(ctx context.Context, step *Step) error {
+	if step.Helpers == nil {
+		return step.Run(d.cmd)
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	var running sync.WaitGroup
-	running.Go(func() {
-		if err := step.Check(ctx); err != nil && ctx.Err() == nil {
-			d.printf("%v", err)
-		}
-	})
-	step.stopCheck = func() {
-		cancel()
-		running.Wait()
+	step.haltHelpers()
+	programs, runFlags, err := step.Helpers(ctx)
+	step.runFlags = runFlags
+	for _, cfg := range programs {
+		cfg.Name = cfg.Program
+		cfg.Outputs = d.outputs
+		cfg.Logger = slog.New(slog.DiscardHandler)
+		step.running = append(step.running, child.Start(ctx, cfg))
 	}
+	return err
 }
 
-func (s *Step) endCheck() {
-	if s.stopCheck != nil {
-		s.stopCheck()
+func (s *Step) haltHelpers() {
+	for _, helper := range s.running {
+		helper.Halt()
 	}
+	s.running = nil
 }
 
 // retryFailedStep causes another attempt once the failed step succeeds. The cause of a failure need not be among the

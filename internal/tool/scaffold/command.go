@@ -37,7 +37,8 @@ func Tool() *cobra.Command {
 func Commands() []*cobra.Command {
 	dev := devloop.Command(
 		devloop.Step{Reads: isGenSource, Run: regenerate},
-		devloop.Step{Reads: isPageSource, Run: buildPage, Check: checkPage, Optional: true},
+		devloop.Step{Reads: isPageSource, Run: preparePage, Optional: true},
+		devloop.Step{Reads: isPageManifest, Helpers: new(pageServer).helpers, Optional: true},
 	)
 	return []*cobra.Command{newNew(), dev, newGen(), newPage(), newImport(), newGuard()}
 }
@@ -48,7 +49,7 @@ func refused(err error) error { return &edgecmd.ExitError{Code: edgecmd.ExitRefu
 
 func newNew() *cobra.Command {
 	var module, dir, replace string
-	var empty bool
+	var empty, accounts bool
 	source := importer.Config{Protos: "proto", Out: importedFile}
 	cmd := &cobra.Command{
 		Use:   "new [NAME]",
@@ -60,6 +61,8 @@ a live web page, and tests. The project is ready to build and run:
   cd ledger
   make dev                 # runs it, and restarts it after each change
   make test
+
+With --accounts, users sign up, log in and reset their passwords on that page.
 
 With --empty, the project has no sample. It runs once you have declared a Concern.
 
@@ -73,7 +76,7 @@ NAME is the name of the program and of its platform. With --from, it defaults to
 the database. If the project's directory already exists, it must be empty. The project
 depends on the version of Rocketcycle that this rkcy program was built from. If you built
 rkcy from a source checkout, the project uses that checkout.`,
-		Example: "  rkcy new ledger --module example.com/ledger\n  rkcy new tickets --empty\n" +
+		Example: "  rkcy new ledger --module example.com/ledger\n  rkcy new tickets --empty --accounts\n" +
 			"  rkcy new --from postgres://shop@127.0.0.1/shop",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 1 || len(args) == 0 && source.DSN == "" {
@@ -83,8 +86,8 @@ rkcy from a source checkout, the project uses that checkout.`,
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if empty && source.DSN != "" {
-				return usage(errors.New("--empty and --from cannot be combined"))
+			if (empty || accounts) && source.DSN != "" {
+				return usage(errors.New("--from cannot be combined with --empty or --accounts"))
 			}
 			name, err := projectName(args, source)
 			if err != nil {
@@ -95,6 +98,7 @@ rkcy from a source checkout, the project uses that checkout.`,
 				return usage(err)
 			}
 			p.Empty = empty
+			p.Accounts = accounts
 			if source.DSN != "" {
 				if err := p.adopt(cmd.Context(), source, cmd.OutOrStdout()); err != nil {
 					return importError(err)
@@ -106,6 +110,7 @@ rkcy from a source checkout, the project uses that checkout.`,
 	cmd.Flags().StringVar(&module, "module", "", "`PATH` of the Go module (default: the project's name)")
 	cmd.Flags().StringVar(&dir, "dir", "", "create the project in the directory `DIR` (default: the project's name)")
 	cmd.Flags().StringVar(&replace, "replace", "", "`PATH` of a checkout of rocketcycle to build with (default: the source of this rkcy)")
+	cmd.Flags().BoolVar(&accounts, "accounts", false, "add sign-up and login")
 	cmd.Flags().BoolVar(&empty, "empty", false, "leave out the sample")
 	cmd.Flags().StringVar(&source.DSN, "from", "",
 		"`ADDRESS` of a database whose tables become the Concerns, as postgres://user:password@host:port/name")

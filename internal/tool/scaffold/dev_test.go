@@ -121,8 +121,8 @@ func TestDev(t *testing.T) {
 	}
 
 	// A new embedded file is served.
-	s.send(http.MethodGet, "/", "", "It needs Node.js")
-	if err := os.WriteFile(filepath.Join(dir, "web/public/prices.json"), []byte("[42]"), 0o600); err != nil {
+	s.send(http.MethodGet, "/", "", "needs Node.js")
+	if err := os.WriteFile(filepath.Join(dir, "web/dist/prices.json"), []byte("[42]"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	s.awaitReady()
@@ -195,7 +195,9 @@ func TestDevWithEmptyProject(t *testing.T) {
 	s.Interrupt()
 	s.edit("proto/ledger/v1/app.proto", "/*", "")
 	s.edit("proto/ledger/v1/app.proto", "*/", "")
-	for file, starts := range map[string][]string{"main.go": {"ledgerv1", "Concerns", "Services"}, "web/src/main.ts": {"import", "edge"}} {
+	for file, starts := range map[string][]string{
+		"main.go": {"ledgerv1", "Concerns", "Services"}, "web/src/Home.tsx": {"import", "import", "const", "return"},
+	} {
 		for _, start := range starts {
 			s.edit(file, "// "+start, start)
 		}
@@ -203,15 +205,12 @@ func TestDevWithEmptyProject(t *testing.T) {
 	s = startDev(t, dir)
 	s.awaitReady()
 	s.post("/v1/things", `{"id":"first"}`, "first")
-	s.send(http.MethodGet, "/main.js", "", "ThingSchema")
+	s.send(http.MethodGet, "/", "", "/@vite/client")
 
-	// The page's queries are checked against the types, and an error there does not stop the program.
-	s.edit("web/src/main.ts", "limit: 50", `orderBy: "colour"`)
-	out := s.Await("ready http=")
-	if !strings.Contains(out, "colour") { // the check runs beside the build, and may end later
-		out += s.Await("colour")
+	// Vite serves a change without a restart, and the page's queries are checked against the types.
+	s.edit("web/src/Home.tsx", "limit: 50", `orderBy: "colour"`)
+	if out := s.Await("colour"); strings.Contains(out, "building") {
+		t.Error("a change to the page caused a build")
 	}
-	if !strings.Contains(out, "the page has errors") {
-		t.Error("the unknown field was not reported")
-	}
+	s.send(http.MethodGet, "/src/Home.tsx", "", "colour")
 }

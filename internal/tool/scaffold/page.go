@@ -1,18 +1,21 @@
 package scaffold
 
 import (
-	"bytes"
 	"context"
+	"errors"
 	"fmt"
+	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/mod/semver"
 
+	"github.com/rocketcycle/rocketcycle/internal/cli/child"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen"
 )
 
@@ -20,8 +23,7 @@ import (
 const (
 	pageDir      = "web"
 	pageManifest = pageDir + "/package.json"
-	pageSources  = pageDir + "/src/"
-	pageTypes    = pageSources + "gen/"
+	pageTypes    = pageDir + "/src/gen/"
 	// pageInstalled is written after each installation of the npm packages.
 	pageInstalled = pageDir + "/node_modules/.installed"
 )
@@ -31,8 +33,7 @@ func newPage() *cobra.Command {
 		Use:   "page",
 		Short: "Build the web page of a project",
 		Long: `Build the web page in the directory web. The command installs the npm packages if necessary,
-writes the TypeScript client and types to web/src/gen, and runs "npm run build". It then
-checks the types with "npm run check", if package.json has that script.
+writes the TypeScript client and types to web/src/gen, and runs "npm run build".
 
 Without Node.js, it prints a notice and succeeds, because nothing else needs the page.`,
 		Args: noArguments,
@@ -40,27 +41,28 @@ Without Node.js, it prints a notice and succeeds, because nothing else needs the
 			if _, err := os.Stat(pageManifest); err != nil {
 				return usage(fmt.Errorf("%s not found; run this command in the root directory of a project with a page", pageManifest))
 			}
-			if err := buildPage(cmd); err != nil {
+			if err := preparePage(cmd); err != nil || !hasNode(cmd.Context()) {
 				return err
 			}
-			return checkPage(cmd.Context())
+			return npm(cmd, "run", "--silent", "build")
 		},
 	}
 }
 
-// isPageSource reports whether buildPage reads a file that it does not write.
+// isPageSource reports whether preparePage reads a file that it does not write.
 func isPageSource(path string) bool {
-	handWritten := strings.HasPrefix(path, pageSources) && !strings.HasPrefix(path, pageTypes)
-	return handWritten || isProto(path) || path == pageManifest || path == pageDir+"/tsconfig.json"
+	return isProto(path) || isPageManifest(path) || path == pageDir+"/tsconfig.json"
 }
 
-// buildPage builds the page of the project in the working directory, if it has one.
-func buildPage(cmd *cobra.Command) error {
+func isPageManifest(path string) bool { return path == pageManifest }
+
+// preparePage installs the npm packages and generates the types, if the project in the working directory has a page.
+func preparePage(cmd *cobra.Command) error {
 	if modified(pageManifest).IsZero() {
 		return nil
 	}
 	if !hasNode(cmd.Context()) {
-		cmd.PrintErrln("skipped the page, which needs Node.js 20 or newer with npm; everything else works without it")
+		cmd.PrintErrln("skipped the page, which needs Node.js 20.19 or newer with npm; everything else works without it")
 		return cmd.Context().Err()
 	}
 	installed := modified(pageInstalled)
@@ -77,35 +79,49 @@ func buildPage(cmd *cobra.Command) error {
 	if err != nil {
 		return err
 	}
-	if err := writeTrees(cmd, []genTree{{pageTypes, codegen.TypeScriptOutput, files}}); err != nil {
-		return err
-	}
-	return npm(cmd, "run", "--silent", "build")
+	return writeTrees(cmd, []genTree{{pageTypes, codegen.TypeScriptOutput, files}})
 }
 
-// checkPage checks the types of the page that buildPage has built. It is a step of its own because it takes seconds,
-// and the program needs only the bundle.
-func checkPage(ctx context.Context) error {
+// pageServer runs the page's tools during "rkcy dev".
+type pageServer struct {
+	// port is Vite's. It stays the same when Vite is restarted, so that open pages find it again.
+	port int
+}
+
+// helpers returns Vite and the type checker, and the flag that makes the program pass the page's requests on to Vite.
+// They run without npm, which would not pass on a SIGKILL.
+func (s *pageServer) helpers(ctx context.Context) (programs []child.Config, runFlags []string, _ error) {
 	if modified(pageManifest).IsZero() || !hasNode(ctx) {
-		return ctx.Err()
+		return nil, nil, nil
 	}
-	run := exec.CommandContext(ctx, "npm", "run", "--silent", "--if-present", "check")
-	run.Dir = pageDir
-	// Interrupt the whole process group, or the compiler would outlive npm.
-	run.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	run.Cancel = func() error { return syscall.Kill(-run.Process.Pid, syscall.SIGINT) }
-	if out, err := run.CombinedOutput(); err != nil {
-		return fmt.Errorf("the page has errors: npm run check: %w\n%s", err, bytes.TrimSpace(out))
+	const vite, tsc = "node_modules/.bin/vite", "node_modules/.bin/tsc"
+	if modified(filepath.Join(pageDir, vite)).IsZero() {
+		return nil, nil, errors.New("the page has no hot reloading, because Vite is not installed in " + pageDir)
 	}
-	return nil
+	if s.port == 0 {
+		free, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
+		if err != nil {
+			return nil, nil, err
+		}
+		s.port = int(netip.MustParseAddrPort(free.Addr().String()).Port())
+		_ = free.Close()
+	}
+	// Below the level "warn", Vite would print its own address, at which the page has no API.
+	env := append(os.Environ(), fmt.Sprint("PORT=", s.port))
+	programs = []child.Config{{Role: "vite", Dir: pageDir, Program: vite, Args: []string{"--logLevel=warn"}, Env: env}}
+	if !modified(filepath.Join(pageDir, tsc)).IsZero() {
+		programs = append(programs, child.Config{Role: "tsc", Dir: pageDir, Program: tsc, Args: []string{"--watch", "--preserveWatchOutput"}})
+	}
+	return programs, []string{fmt.Sprint("--dev-page=127.0.0.1:", s.port)}, nil
 }
 
-// hasNode reports whether Node.js 20 or newer and npm are installed.
+// hasNode reports whether npm and a version of Node.js that Vite accepts are installed.
 func hasNode(ctx context.Context) bool {
 	if _, err := exec.LookPath("npm"); err != nil {
 		return false
 	}
-	return exec.CommandContext(ctx, "node", "-e", "process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)").Run() == nil
+	version, err := exec.CommandContext(ctx, "node", "--version").Output()
+	return err == nil && semver.Compare(strings.TrimSpace(string(version)), "v20.19.0") >= 0
 }
 
 // modified returns the modification time of a file, or the zero time if it does not exist.

@@ -48,6 +48,8 @@ type project struct {
 	// Tables describes the imported tables. If there are none, the project has the sample instead, unless it is Empty.
 	Tables []table
 	Empty  bool
+	// Accounts adds package accounts, and its forms.
+	Accounts bool
 
 	dir string
 	// dsn is the address of the database with the imported tables, or "" if there are none.

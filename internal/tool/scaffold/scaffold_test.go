@@ -302,12 +302,14 @@ func TestPageVersions(t *testing.T) {
 	var lock struct {
 		Packages map[string]struct{ Version string }
 	}
-	for name, into := range map[string]any{"template/fresh/web/package.json.tmpl": &page, root(t) + "/package-lock.json": &lock} {
-		raw, err := os.ReadFile(name)
-		if err := errors.Join(err, json.Unmarshal(raw, into)); err != nil {
+	decode := func(name string, into any) {
+		if err := json.Unmarshal([]byte(shipped(t, name)), into); err != nil {
 			t.Fatal(err)
 		}
 	}
+	decode("internal/tool/scaffold/template/fresh/web/package.json.tmpl", &page)
+	decode("internal/tool/codegen/testdata/frontends/vite/package-lock.json", &lock) // for what the workspace lacks
+	decode("package-lock.json", &lock)
 	maps.Copy(page.Dependencies, page.DevDependencies)
 	for name, version := range page.Dependencies {
 		if want := lock.Packages["node_modules/"+name].Version; version != want {
@@ -346,7 +348,7 @@ func traversableDir(t *testing.T) string {
 }
 
 func TestPageLinksToPortalAndAPI(t *testing.T) {
-	page, err := os.ReadFile("template/fresh/web/public/index.html.tmpl")
+	page, err := os.ReadFile("template/fresh/web/src/App.tsx.tmpl")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -366,7 +368,7 @@ func TestNew(t *testing.T) {
 		t.Fatal(err)
 	}
 	env := []string{goFlags()}
-	for _, lock := range []string{"proto/b2b_shop/v1/.#app.proto", "db/migrations/.#00001_account.sql", "web/public/.#style.css"} {
+	for _, lock := range []string{"proto/b2b_shop/v1/.#app.proto", "db/migrations/.#00001_account.sql", "web/src/.#style.css"} {
 		if err := os.Symlink("anna@host.1234", filepath.Join(dir, lock)); err != nil { // as Emacs does for an unsaved file
 			t.Fatal(err)
 		}

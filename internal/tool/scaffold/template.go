@@ -19,7 +19,7 @@ var templates embed.FS
 
 // files renders the templates of a new project. They use [[ and ]] as delimiters, because {{ occurs
 // in Go code. A project gets the templates at the top, and those in the directories for its kind. The sample and the
-// empty project share template/fresh.
+// empty project share template/fresh, and either can have template/accounts too.
 func (p *project) files() ([]compile.File, error) {
 	var out []compile.File
 	unused := []string{"template/tables", "template/empty"}
@@ -28,6 +28,9 @@ func (p *project) files() ([]compile.File, error) {
 		unused = []string{"template/fresh", "template/sample", "template/empty"}
 	case p.Empty:
 		unused = []string{"template/tables", "template/sample"}
+	}
+	if !p.Accounts {
+		unused = append(unused, "template/accounts")
 	}
 	err := fs.WalkDir(templates, "template", func(name string, entry fs.DirEntry, err error) error {
 		if slices.Contains(unused, name) {
@@ -66,7 +69,7 @@ func (p *project) files() ([]compile.File, error) {
 // place returns the project-relative output path for a template.
 func (p *project) place(name string) string {
 	name = strings.TrimSuffix(name, ".tmpl")
-	for _, prefix := range []string{"template/", "fresh/", "sample/", "empty/", "tables/"} {
+	for _, prefix := range []string{"template/", "fresh/", "sample/", "empty/", "tables/", "accounts/"} {
 		name = strings.TrimPrefix(name, prefix)
 	}
 	switch {
@@ -74,6 +77,10 @@ func (p *project) place(name string) string {
 		return "." + name
 	case name == "app_test.go":
 		return strings.ReplaceAll(p.Name, "-", "_") + "_app_test.go"
+	case path.Base(name) == "gitkeep":
+		return path.Join(path.Dir(name), ".gitkeep")
+	case p.Empty && strings.HasPrefix(name, "db/migrations/"): // the sample's migration is not there
+		return strings.Replace(name, "00002", "00001", 1)
 	case strings.HasPrefix(name, "proto/"):
 		return path.Join("proto", p.ProtoPackage, "v1", strings.TrimPrefix(name, "proto/"))
 	}

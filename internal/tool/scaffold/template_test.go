@@ -38,3 +38,25 @@ func TestEveryKindOfProjectHasAgentsFile(t *testing.T) {
 		})
 	}
 }
+
+// The box office is a project with accounts, so a correction to either must reach the other.
+func TestBoxOfficeSharesTheTemplatesFiles(t *testing.T) {
+	p, err := newProject(t.Context(), "tickets", "", t.TempDir(), root(t))
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.Accounts = true
+	files, err := p.files()
+	if err != nil {
+		t.Fatal(err)
+	}
+	content := map[string]string{}
+	for _, f := range files {
+		content[f.Name] = f.Content
+	}
+	for _, name := range []string{"package.json", "tsconfig.json", "vite.config.js", "src/client.ts", "src/Form.tsx", "src/Login.tsx"} {
+		if shipped(t, "examples/tickets/web/"+name) != content["web/"+name] {
+			t.Errorf("the box office's web/%s differs from that of a new project", name)
+		}
+	}
+}

@@ -75,6 +75,8 @@ func (h handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	switch {
+	case found == nil && r.URL.Path == "/":
+		edge.WriteError(w, r, txn.Errorf(errcode.NotFound, "this program was built without its page, which needs Node.js"))
 	case found == nil:
 		edge.WriteError(w, r, txn.Errorf(errcode.NotFound, "nothing is served at %q", r.URL.EscapedPath()))
 	case r.Method != http.MethodGet && r.Method != http.MethodHead:
