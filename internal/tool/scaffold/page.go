@@ -110,7 +110,8 @@ func (s *pageServer) helpers(ctx context.Context) (programs []child.Config, runF
 	env := append(os.Environ(), fmt.Sprint("PORT=", s.port))
 	programs = []child.Config{{Role: "vite", Dir: pageDir, Program: vite, Args: []string{"--logLevel=warn"}, Env: env}}
 	if !modified(filepath.Join(pageDir, tsc)).IsZero() {
-		programs = append(programs, child.Config{Role: "tsc", Dir: pageDir, Program: tsc, Args: []string{"--watch", "--preserveWatchOutput"}})
+		watch := []string{"--watch", "--preserveWatchOutput"}
+		programs = append(programs, child.Config{Role: "tsc", Dir: pageDir, Program: tsc, Args: watch})
 	}
 	return programs, []string{fmt.Sprint("--dev-page=127.0.0.1:", s.port)}, nil
 }
