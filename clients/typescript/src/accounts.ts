@@ -2,11 +2,16 @@ import { Code } from "@connectrpc/connect";
 import { EdgeClient } from "./client.js";
 import type { Config } from "./config.js";
 import { Edges, notify } from "./edges.js";
-import { attemptError, type EdgeError, fromJSON, isTemporary, leavesDoubt, UnknownOutcomeError, userChangedError } from "./errors.js";
+import {
+  attemptError, type EdgeError, fromJSON, isTemporary, leavesDoubt, localError, UnknownOutcomeError, userChangedError,
+} from "./errors.js";
 import { Scope } from "./scope.js";
 
 /** sharedName names the lock and the channel that the tabs of an origin share, as they share the login's cookie. */
 const sharedName = "rkcy-login";
+
+/** logoutKey names the item of localStorage that exists until an edge has confirmed a logout, and has removed the cookie. */
+const logoutKey = "rkcy-logout";
 
 /** maxLoadingMs is how long a page waits to learn who is logged in, before it goes on without a user. */
 const maxLoadingMs = 5_000;
@@ -69,6 +74,10 @@ export class Accounts {
   #refreshing: Promise<void> | undefined;
   /** Its latest attempt. Ending that discards its result, and the refresh tries again. */
   #attempt: Scope | undefined;
+  /** The latest login or logout. A newer change ends it, or its next attempt would undo that change. */
+  #repeating: Scope | undefined;
+  /** Stands in for the item `logoutKey` if the page cannot use localStorage. */
+  #unstoredLogout = false;
 
   /** Starts to restore the login. */
   constructor({ url = location.origin, ...config }: AccountsConfig = {}) {
@@ -99,9 +108,21 @@ export class Accounts {
     return this.#change("login", { email: emailOrName, password });
   }
 
-  /** Ends this browser's login, or all of the user's. If it throws, the user is still logged in: only an edge can remove the cookie. */
+  /**
+   * Ends this browser's login. All tabs drop the user at once, even offline. If it throws, no edge has heard of the logout
+   * yet, and this page or the next one to load goes on trying.
+   *
+   * With `everywhere`, it ends all of the user's logins. That needs an edge, so the user stays logged in until one has answered.
+   */
   logOut({ everywhere = false } = {}): Promise<void> {
-    return this.#change("logout", { everywhere });
+    const done = this.#change("logout", { everywhere });
+    if (!everywhere) {
+      this.#owesLogout = true;
+      this.#attempt?.end();
+      this.#adopt({});
+      this.#tabs.postMessage(undefined);
+    }
+    return done;
   }
 
   /** Changes the password, and ends the user's logins in other browsers. */
@@ -132,8 +153,7 @@ export class Accounts {
   async confirm(token: string): Promise<void> {
     await this.#call("confirm", { token });
     await this.#loaded;
-    this.#tabs.postMessage(this.#snapshot.user?.id);
-    this.#follow(this.#snapshot.user?.id);
+    this.#askAgain();
   }
 
   /** Closes the client, and stops following the login, without ending it. */
@@ -141,6 +161,28 @@ export class Accounts {
     this.#tabs.close();
     this.#edges.close();
     this.#snapshot.edge.close();
+  }
+
+  /** True if the user has logged out, but the browser may still have the cookie, which only an edge can remove. */
+  get #owesLogout(): boolean {
+    try {
+      return this.#unstoredLogout || localStorage.getItem(logoutKey) !== null;
+    } catch {
+      return false;
+    }
+  }
+
+  set #owesLogout(owes: boolean) {
+    this.#unstoredLogout = false;
+    try {
+      if (owes) {
+        localStorage.setItem(logoutKey, "true");
+      } else {
+        localStorage.removeItem(logoutKey);
+      }
+    } catch {
+      this.#unstoredLogout = owes;
+    }
   }
 
   #newClient(): EdgeClient {
@@ -166,6 +208,14 @@ export class Accounts {
     unsubscribe();
     if (this.#snapshot.loading) { // public data must not wait any longer. The refresh goes on, and may yet find a user
       this.#adopt({});
+    }
+  }
+
+  /** Makes all tabs ask who is logged in. */
+  #askAgain(): void {
+    if (!this.#lifetime.error) {
+      this.#tabs.postMessage(this.#snapshot.user?.id);
+      this.#follow(this.#snapshot.user?.id);
     }
   }
 
@@ -209,11 +259,19 @@ export class Accounts {
   /**
    * Sends one refresh. A late response would overwrite the cookie of a newer login, so it waits for the lock, and is
    * aborted if a change in any tab takes the lock away. The edge allows for a refresh whose response is lost.
+   *
+   * After an unconfirmed logout, a refresh would give the login to whoever uses the browser next, so it logs out instead.
    */
   async #askForLogin(attempt: Scope): Promise<Reply> {
-    const post = () => {
+    const post = async () => {
       attempt.expireIn(this.#edges.limits.idleMs);
-      return this.#post("refresh", {}, attempt);
+      if (!this.#owesLogout) {
+        return this.#post("refresh", {}, attempt);
+      }
+      await this.#post("logout", {}, attempt);
+      attempt.signal.throwIfAborted();
+      this.#owesLogout = false;
+      return {};
     };
     try {
       return await (globalThis.navigator?.locks?.request(sharedName, { signal: attempt.signal }, post) ?? post());
@@ -227,31 +285,38 @@ export class Accounts {
 
   /** Calls a route that replaces or removes the cookie, and tells the other tabs. */
   async #change(route: string, body: object): Promise<void> {
-    const change = this.#call(route, body);
+    const scope = this.#edges.enter(undefined);
+    const repeating = repeatable.includes(route) ? scope : undefined; // any other request must get its only response
+    const supersede = (older: Scope | undefined) => older?.end(localError(Code.Canceled, "a later login or logout has replaced this one"));
+    supersede(this.#repeating);
+    this.#repeating = repeating;
+    const change = this.#call(route, body, scope).then((reply) => {
+      this.#owesLogout = false; // before the next holder of the lock would end a new login
+      return reply;
+    });
     // Stealing the lock, instead of waiting for it, keeps a refresh that hangs from blocking a login.
-    globalThis.navigator?.locks?.request(sharedName, { steal: true }, () => change).catch(() => {});
+    globalThis.navigator?.locks?.request(sharedName, { steal: true }, () => change).catch(() => supersede(repeating));
     try {
       const reply = await change;
       this.#attempt?.end();
       this.#adopt(reply);
       this.#tabs.postMessage(reply.user?.id);
     } catch (error) {
-      if (error instanceof UnknownOutcomeError || (error as EdgeError).reason === "NOT_LOGGED_IN") {
-        this.#follow(this.#snapshot.user?.id); // the login may not be the one that the page shows
+      if (this.#owesLogout || leavesDoubt(error as EdgeError) || (error as EdgeError).reason === "NOT_LOGGED_IN") {
+        this.#askAgain(); // the login may not be the one that the page shows
       }
       throw error;
     }
   }
 
   /** Calls a route until it succeeds, until another attempt would be unsafe or useless, or until the deadline. */
-  async #call(route: string, body: object): Promise<Reply> {
+  async #call(route: string, body: object, scope = this.#edges.enter(undefined)): Promise<Reply> {
     const edges = this.#edges;
-    const scope = edges.enter(undefined);
     scope.expireIn(edges.limits.timeoutMs);
     try {
       for (let failures = 1; ; failures++) {
         try {
-          return await this.#post(route, body, scope);
+          return await scope.wait(this.#post(route, body, scope));
         } catch (thrown) {
           const error = thrown as EdgeError;
           if (leavesDoubt(error) && !repeatable.includes(route)) {

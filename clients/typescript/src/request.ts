@@ -75,6 +75,8 @@ class Call<I extends DescMessage, O extends DescMessage> {
     this.#deadline = timeoutMs > 0 ? performance.now() + timeoutMs : Infinity;
     this.#scope = parts.edges.enter(request.signal);
     this.#scope.expireIn(timeoutMs);
+    // A call that waits for the network would otherwise miss a sign-out, and be sent with the token of the next user.
+    parts.edges.tokens.watch(this.#scope.signal, (refusal) => refusal && this.#scope.end(refusal));
   }
 
   async run(): Promise<UnaryResponse<I, O>> {
@@ -212,7 +214,7 @@ class Call<I extends DescMessage, O extends DescMessage> {
     }
     this.#sent = true;
     this.#remember(error.metadata); // even a failed request may have committed some of its transactions
-    this.#inDoubt = leavesDoubt(error) || (this.#inDoubt && !isRecorded(error));
+    this.#inDoubt = error === this.#scope.error || leavesDoubt(error) || (this.#inDoubt && !isRecorded(error));
     if (this.#key !== undefined && error.info["outcome"] === "kept") {
       this.#inDoubt = false;
       throw new CommittedError(error);

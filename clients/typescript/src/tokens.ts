@@ -42,7 +42,11 @@ export class Tokens {
     if (typeof this.#source !== "function") {
       return this.#source;
     }
-    return this.#token ?? (this.#pending ??= this.#fetch(this.#source).finally(() => (this.#pending = undefined)));
+    if (this.#token === undefined && !this.#pending) {
+      const generation = this.#generation;
+      this.#pending = this.#fetch(this.#source).finally(() => generation === this.#generation && (this.#pending = undefined));
+    }
+    return this.#token ?? this.#pending;
   }
 
   /** Discards a token that an edge has rejected, and reports whether `get` can return another. */
@@ -57,6 +61,7 @@ export class Tokens {
   /** Makes `get` ask the provider again. */
   forget(): void {
     this.#token = undefined;
+    this.#pending = undefined; // that call of the provider may hang for as long as the device is offline
     this.#generation++;
   }
 
@@ -80,7 +85,7 @@ export class Tokens {
       throw localError(Code.Unavailable, `cannot get a token: ${cause instanceof Error ? cause.message : cause}`, cause);
     }
     if (generation !== this.#generation) { // the answer may be from before a sign-out
-      return this.#fetch(provider);
+      return this.get();
     }
     if (!token && !this.#hadToken) {
       return undefined;

@@ -29,14 +29,14 @@ function refusal(status: number, code: Code, reason: string, retryDelay?: string
 const notLoggedIn = () => refusal(401, Code.Unauthenticated, "NOT_LOGGED_IN");
 
 /** Opens a page on a fake edge. `auth` returns its next request to /auth, and `changes` has each snapshot after the first. */
-async function open(t: TestContext) {
+async function open(t: TestContext, timeoutMs = 600_000) {
   const { client, calls } = await setup(t);
   const requests = new Queue<AuthCall>();
   const fetch: typeof globalThis.fetch = (url, init) => {
     const [, route] = String(url).split("/auth/");
     return route === undefined ? globalThis.fetch(url, init) : new Promise((respond) => requests.push({ route, respond }));
   };
-  const accounts = new Accounts({ url: client.url, fetch, backoffMs: 1, timeoutMs: 600_000, idleMs: 600_000 });
+  const accounts = new Accounts({ url: client.url, fetch, backoffMs: 1, timeoutMs, idleMs: 600_000 });
   t.after(() => accounts.close());
   const changes = new Queue<LoginSnapshot>();
   accounts.subscribe((snapshot) => snapshot.loading || changes.push(snapshot));
@@ -150,4 +150,47 @@ test("only a request that is safe to repeat is repeated", async (t) => {
   (await auth("signup")).respond(Promise.reject(new TypeError("the connection broke")));
   assert.ok((await signUp) instanceof UnknownOutcomeError);
   await auth("refresh"); // the cookie may have arrived
+});
+
+test("a logout takes effect offline, and the next page completes it instead of restoring the login", async (t) => {
+  const items = new Map<string, string>();
+  const localStorage = { getItem: (key: string) => items.get(key) ?? null, setItem: items.set.bind(items), removeItem: items.delete.bind(items) };
+  Object.defineProperty(globalThis, "localStorage", { value: localStorage, configurable: true });
+  t.after(() => Reflect.deleteProperty(globalThis, "localStorage"));
+  const { accounts, auth, list } = await openAsAnn(t);
+  const unconfirmed = failure(accounts.logOut());
+  await auth("logout");
+  assert.equal(accounts.snapshot().user, undefined);
+  await failure(list.until(() => false));
+  assert.deepEqual(list.snapshot().rows, []);
+  accounts.close();
+  await unconfirmed;
+
+  const next = await open(t);
+  (await next.auth("logout")).respond(Response.json({}));
+  assert.equal((await next.changes.next()).user, undefined);
+  assert.equal(items.size, 0);
+});
+
+test("a login that is still under way cannot undo a later logout", async (t) => {
+  const { accounts, auth } = await openAsAnn(t);
+  const late = failure(accounts.logIn("bob", "password"));
+  const slow = await auth("login");
+  const done = accounts.logOut();
+  (await auth("logout")).respond(Response.json({}));
+  await done;
+  slow.respond(login("bob"));
+  assert.equal((await late).code, Code.Canceled);
+  assert.equal(accounts.snapshot().user, undefined);
+});
+
+test("a login that has failed without a response is not hidden until the next reload", async (t) => {
+  const { accounts, auth, changes } = await open(t, 1);
+  (await auth("refresh")).respond(notLoggedIn());
+  await changes.next();
+  const lost = failure(accounts.logIn("ann", "password"));
+  await auth("login");
+  assert.equal((await lost).code, Code.DeadlineExceeded);
+  (await auth("refresh")).respond(login("ann"));
+  assert.equal((await changes.next()).user?.name, "ann");
 });

@@ -229,3 +229,30 @@ test("a sign-out clears a list even while the device is offline", async (t) => {
   assert.equal((await failure(list.until())).code, Code.Unauthenticated);
   assert.deepEqual(list.snapshot().rows, []);
 });
+
+test("a sign-out does not wait for a token function that hangs", async (t) => {
+  let token: string | undefined | Promise<string> = "t";
+  const started = await inBrowser(t, { token: () => token });
+  const { list } = await openList(started);
+  token = new Promise(() => {});
+  started.client.tokenChanged();
+  token = undefined;
+  started.client.tokenChanged();
+  await new Promise(setImmediate);
+  assert.deepEqual([list.snapshot().state, list.snapshot().rows], ["failed", []]);
+});
+
+test("a sign-out ends the writes that wait for the network, so the next user does not send them", async (t) => {
+  let token: string | undefined = "ann";
+  const { client, calls, browser } = await inBrowser(t, { token: () => token });
+  const sent = failure(client.service(Bank).deposit({}));
+  const waiting = failure(client.service(Bank).deposit({}));
+  await calls.next();
+  browser.go("offline");
+  token = undefined;
+  client.tokenChanged();
+  await new Promise(setImmediate);
+  assert.equal(client.connection.snapshot().waitingWrites, 0);
+  assert.ok((await sent) instanceof UnknownOutcomeError);
+  assert.ok((await waiting) instanceof NotSentError);
+});
