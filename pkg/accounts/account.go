@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	pb "github.com/rocketcycle/rocketcycle/pkg/accounts/internal/proto/rkcy/accounts/v1"
@@ -76,8 +77,7 @@ func (a *account) setDisabled(disabled bool) error {
 }
 
 func (a *account) delete() error {
-	a.endAll()
-	if _, err := a.save(&pb.Outcome{}); err != nil { // the validator refuses to delete an account that has logins
+	if err := a.setDisabled(true); err != nil { // the validator refuses to delete an account that has logins
 		return err
 	}
 	_, err := pb.UserAccounts(a.tx).Delete(a.GetId()).Get()
@@ -90,7 +90,20 @@ func (a *account) setPassword(hash string) {
 	a.endAll()
 	a.Devices = nil
 	a.GuessesFullAt = nil
-	a.removeLink(pb.Link_RESET)
+	if !a.mayBeReclaimed() {
+		a.removeLink(pb.Link_RESET)
+	}
+}
+
+// mayBeReclaimed reports whether an unconfirmed address has a valid link for a reset. The password may then be that of a
+// stranger, who could keep the address from its owner forever by voiding each such link.
+func (a *account) mayBeReclaimed() bool {
+	isReset := func(l *pb.Link) bool { return l.GetPurpose() == pb.Link_RESET && a.isValid(l) }
+	return !a.GetEmailConfirmed() && slices.ContainsFunc(a.GetLinks(), isReset)
+}
+
+func (a *account) isValid(l *pb.Link) bool {
+	return l.GetEmail() == a.GetEmail() && a.tx.Now().Before(l.GetExpires().AsTime())
 }
 
 func (a *account) removeLink(purpose pb.Link_Purpose) {
@@ -201,10 +214,16 @@ func keepLast[T any](list []T, n int) []T { return list[max(len(list)-n, 0):] }
 // validator keeps a direct edit, as in the portal, from bypassing the rules of the routes.
 type validator struct{}
 
-// ValidateUpdate refuses to disable an account that has logins, whose access tokens would stay valid. It also checks a new
-// address or name.
-func (validator) ValidateUpdate(_ concern.Context, before, after *pb.UserAccount) error {
-	if after.GetDisabled() && len(after.GetLogins()) > 0 {
+// ValidateUpdate refuses an edit that would leave access tokens valid, or would set a secret. It also checks a new address
+// or name.
+func (validator) ValidateUpdate(ctx concern.Context, before, after *pb.UserAccount) error {
+	// Only the routes change secrets, and their transactions have no caller. Disabling an account merely removes some.
+	disabled := after.GetDisabled()
+	if ctx.Caller().Name != "" && !proto.Equal(secretsOf(before, disabled), secretsOf(after, disabled)) {
+		return txn.Errorf(errcode.FailedPrecondition, "the secret fields of an account cannot be edited; to end its logins, "+
+			"use POST /auth/accounts/%s:disable, and then :enable", after.GetId()).With(errdetail.Public, "true")
+	}
+	if disabled && len(after.GetLogins()) > 0 {
 		return errHasLogins("POST /auth/accounts/" + after.GetId() + ":disable")
 	}
 	if before.GetEmail() == after.GetEmail() && before.GetName() == after.GetName() {
@@ -214,6 +233,16 @@ func (validator) ValidateUpdate(_ concern.Context, before, after *pb.UserAccount
 		return errInvalid("email_confirmed", "nobody has confirmed the new address; set email_confirmed to false in the same edit")
 	}
 	return checkIdentifiers(after.GetEmail(), after.GetName())
+}
+
+// secretsOf returns the secret fields of an account, or those that would be left if it were disabled.
+func secretsOf(a *pb.UserAccount, disabled bool) *pb.UserAccount {
+	secrets := &pb.UserAccount{PasswordHash: a.GetPasswordHash(), Devices: a.GetDevices()}
+	if !disabled {
+		secrets.Logins = a.GetLogins()
+		secrets.Links = a.GetLinks()
+	}
+	return secrets
 }
 
 // ValidateDelete refuses to delete an account that has logins.

@@ -39,6 +39,7 @@ func TestAccounts(t *testing.T) {
 	}{
 		{"DatabaseOutage", testDatabaseOutage}, // first, while there is no list of revocations yet
 		{"NoDefaultAccount", testNoDefaultAccount},
+		{"SecretsCannotBeEdited", testSecretsCannotBeEdited}, // before the clock advances, which the admin API does not follow
 		{"Identifiers", testIdentifiers},
 		{"Passwords", testPasswords},
 		{"SignUpHook", testSignUpHook},
@@ -77,7 +78,19 @@ func testNoDefaultAccount(t *testing.T, f fixture) {
 		t.Errorf("at most one user has signed up, but there are %d accounts", len(stored))
 	}
 	for _, name := range []string{"admin", "root"} {
-		f.logIn(t, name, "").want(t, forbidden, "WRONG_CREDENTIALS")
+		f.logIn(t, name, name).want(t, forbidden, "WRONG_CREDENTIALS")
+	}
+}
+
+func testSecretsCannotBeEdited(t *testing.T, f fixture) {
+	key := strings.TrimPrefix(f.signUp(t, "edited").User.ID, "account|")
+	stored, _ := f.Run(t.Context(), pb.UserAccountRead(key).Step)
+	for _, values := range []fields{{"logins": nil}, {"password_hash": "planted"}} {
+		edit := fields{
+			"concern": pb.UserAccountConcern, "key": key, "version": stored.Version, "values": values,
+			"overwrite_sensitive": true, "reason": "a test",
+		}
+		f.post(t, "/v1/platform/instances:update", edit, "Authorization", f.admin()).want(t, invalid, "cannot be edited")
 	}
 }
 
@@ -356,7 +369,11 @@ func testAddressOfAStranger(t *testing.T, f fixture) {
 	}
 	f.post(t, "/auth/send-reset", fields{"email": address}).want(t, ok)
 	reset := fields{"token": f.link(t, address, "reset"), "new_password": "the victim's password"}
+	// Nor can the attacker void the link before the victim has opened it.
+	f.post(t, "/auth/delete-account", attacker.with(fields{"password": password})).want(t, invalid, "confirm your address first")
+	attacker = f.post(t, "/auth/change-password", attacker.with(fields{"password": password, "new_password": password})).want(t, ok)
 	f.post(t, "/auth/reset", reset).want(t, ok, `"email_confirmed":true`)
+	f.post(t, "/auth/reset", reset).want(t, forbidden, "INVALID_LINK")
 	f.wantEnded(t, attacker)
 
 	// Nor does an edit in the portal yield an address that is confirmed, or that a sign-up would refuse.

@@ -148,6 +148,10 @@ func (f functions) usePassword(tx txn.Tx, in *pb.PasswordInput) (*pb.Outcome, er
 		return &pb.Outcome{Refusal: pb.Outcome_ACCOUNT_DISABLED}, nil
 	}
 	if in.GetLogin() == nil {
+		if a.mayBeReclaimed() {
+			return nil, txn.Errorf(errcode.FailedPrecondition,
+				"someone has asked to reset this account's password; confirm your address first, or try again in an hour")
+		}
 		err := f.delete(a)
 		return &pb.Outcome{Ended: a.ended}, err
 	}
@@ -246,8 +250,7 @@ func (functions) useLink(tx txn.Tx, in *pb.LinkInput) (*pb.Outcome, error) {
 		purpose = pb.Link_RESET
 	}
 	matches := func(l *pb.Link) bool {
-		valid := l.GetEmail() == a.GetEmail() && tx.Now().Before(l.GetExpires().AsTime())
-		return valid && l.GetPurpose() == purpose && bytes.Equal(l.GetHash(), in.GetHash())
+		return a.isValid(l) && l.GetPurpose() == purpose && bytes.Equal(l.GetHash(), in.GetHash())
 	}
 	if a.GetDisabled() || !slices.ContainsFunc(a.GetLinks(), matches) {
 		return &pb.Outcome{Refusal: pb.Outcome_INVALID_LINK}, nil

@@ -50,6 +50,8 @@ func (s *server) signUp(ctx context.Context, in *request) (*response, error) {
 func (s *server) logIn(ctx context.Context, in *request) (*response, error) {
 	who := &pb.LookupInput{}
 	switch identifier := strings.TrimSpace(cmp.Or(in.Email, in.Name)); {
+	case in.Password == "": // the user may have typed it into the other field, and a lookup can reach the log
+		return nil, errRefused(pb.Outcome_WRONG_CREDENTIALS)
 	case isName(identifier):
 		who.Name = identifier
 	case isEmail(identifier):

@@ -27,7 +27,8 @@ func resetRate() rate { return rate{burst: 3, every: resetLifetime} }
 func confirmRate() rate { return rate{burst: resetRate().burst - 1, every: resetRate().every} }
 
 // mailboxRate limits the mails for one purpose to an address that is not confirmed, from all accounts together. It is
-// faster than resetRate, so no single account can use it up.
+// faster than resetRate, so no single account can use it up. Nor can a series of them use up the resets, because an account
+// cannot be deleted while it has a link for one.
 func mailboxRate() rate { return rate{burst: 20, every: 10 * time.Minute} }
 
 // refreshRate limits the refreshes of one login. Each load of a page makes one.

@@ -218,7 +218,7 @@ func placesOf(contents map[string][]byte, value []byte) (places []string) {
 
 func TestAccountsKeepTheirSecrets(t *testing.T) {
 	p := startAccounts(t, slog.LevelDebug, "routing: log") // every request and response passes through Kafka
-	passwords := []string{"the first password", "a wrong guess", "the second password", "the third password"}
+	passwords := []string{"the first password", "a wrong guess", "the second password", "the third password", "typed into the name"}
 	secrets := slices.Clone(passwords)
 	var refresh string
 	call := func(route string, body map[string]any, want int) {
@@ -251,6 +251,7 @@ func TestAccountsKeepTheirSecrets(t *testing.T) {
 	call("confirm", map[string]any{"token": link()}, http.StatusOK)
 	call("login", map[string]any{"email": email, "password": passwords[1]}, http.StatusForbidden)
 	call("login", map[string]any{"email": email, "password": passwords[0]}, http.StatusOK)
+	call("login", map[string]any{"name": passwords[4]}, http.StatusForbidden)
 	call("refresh", map[string]any{}, http.StatusOK)
 	call("change-password", map[string]any{"password": passwords[0], "new_password": passwords[2]}, http.StatusOK)
 	call("send-reset", map[string]any{"email": email}, http.StatusOK)
