@@ -41,7 +41,7 @@ const (
 func DisconnectFenced(ctx context.Context, cfg Config) error {
 	extra := map[string]string{}
 	maps.Copy(extra, cfg.Extra)
-	extra["socket.timeout.ms"] = strconv.FormatInt(listTimeout.Milliseconds(), 10)
+	extra["socket.timeout.ms"] = strconv.FormatInt(quantity.CeilMs(listTimeout), 10)
 	cfg.Extra = extra
 	admin, err := newQuietAdmin(cfg)
 	if err != nil {
@@ -128,7 +128,7 @@ func refreshAfterFences(ctx context.Context, fences *broadcast, client metadataC
 		case <-fences.next():
 		}
 		for range lookups {
-			_, _ = client.GetMetadata(nil, false, int(pause.Milliseconds())) // even a late response takes effect
+			_, _ = client.GetMetadata(nil, false, int(quantity.CeilMs(pause))) // even a late response takes effect
 			if supervise.Sleep(ctx, pause) != nil {
 				return
 			}
@@ -167,7 +167,7 @@ func resolve(ctx context.Context, broker kafka.BrokerMetadata) (addrs []netip.Ad
 	defer cancel()
 	ips, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", broker.Host)
 	for _, ip := range ips {
-		addrs = append(addrs, netip.AddrPortFrom(ip.Unmap(), uint16(broker.Port))) //nolint:gosec // a port has 16 bits
+		addrs = append(addrs, netip.AddrPortFrom(ip.Unmap(), uint16(broker.Port)))
 	}
 	return addrs
 }
@@ -206,9 +206,9 @@ func peerOf(fd int) netip.AddrPort {
 	peer, _ := syscall.Getpeername(fd)
 	switch peer := peer.(type) {
 	case *syscall.SockaddrInet4:
-		return netip.AddrPortFrom(netip.AddrFrom4(peer.Addr), uint16(peer.Port)) //nolint:gosec // a port has 16 bits
+		return netip.AddrPortFrom(netip.AddrFrom4(peer.Addr), uint16(peer.Port))
 	case *syscall.SockaddrInet6:
-		return netip.AddrPortFrom(netip.AddrFrom16(peer.Addr).Unmap(), uint16(peer.Port)) //nolint:gosec // likewise
+		return netip.AddrPortFrom(netip.AddrFrom16(peer.Addr).Unmap(), uint16(peer.Port))
 	default:
 		return netip.AddrPort{}
 	}

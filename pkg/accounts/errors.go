@@ -40,7 +40,7 @@ func errorOf(out *pb.Outcome) error {
 func errRefused(refusal pb.Outcome_Refusal) error { return errorOf(&pb.Outcome{Refusal: refusal}) }
 
 func errTooMany(wait time.Duration) error {
-	wait = wait.Truncate(time.Second) + time.Second
+	wait = wait.Truncate(time.Second) + time.Second //nolint:forbidigo // this rounds up
 	return newError(codes.ResourceExhausted, pb.Outcome_TOO_MANY_ATTEMPTS.String(), "too many attempts; try again in "+wait.String(), wait)
 }
 

@@ -64,7 +64,7 @@ func refuseIfMissing(err error, refusal pb.Outcome_Refusal) (*pb.Outcome, error)
 }
 
 func tooMany(wait time.Duration) *pb.Outcome {
-	return &pb.Outcome{Refusal: pb.Outcome_TOO_MANY_ATTEMPTS, WaitMs: wait.Milliseconds()}
+	return &pb.Outcome{Refusal: pb.Outcome_TOO_MANY_ATTEMPTS, WaitMs: wait.Milliseconds()} //nolint:forbidigo // errTooMany rounds up
 }
 
 func (f functions) signUp(tx txn.Tx, in *pb.SignUpInput) (*pb.Outcome, error) {
@@ -123,7 +123,7 @@ func (functions) lookup(tx txn.Tx, in *pb.LookupInput) (*pb.Outcome, error) {
 	}
 	return &pb.Outcome{
 		User: a.user(), PasswordHash: a.GetPasswordHash(), KnownDevice: a.device(in.GetDevice()) != nil,
-		WaitMs: a.guesses(in.GetDevice()).wait(tx.Now()).Milliseconds(),
+		WaitMs: a.guesses(in.GetDevice()).wait(tx.Now()).Milliseconds(), //nolint:forbidigo // errTooMany rounds up
 	}, nil
 }
 

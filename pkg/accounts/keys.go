@@ -26,7 +26,7 @@ func readKeys(file, developmentDir string) (keys [][]byte, _ error) {
 	if file == "" {
 		return nil, errors.New("there is no key to sign tokens with; " + remedy)
 	}
-	text, err := os.ReadFile(file)
+	text, err := os.ReadFile(file) //nolint:gosec // the operator names the file
 	if err != nil {
 		return nil, fmt.Errorf("%w; %s", err, remedy)
 	}

@@ -137,7 +137,7 @@ func (s *server) welcome(ctx context.Context, in *request, l newLogin, out *pb.O
 
 // grant returns a response with an access token.
 func (s *server) grant(t refreshToken, out *pb.Outcome) (*response, error) {
-	expires := out.GetAccessExpires().AsTime().Truncate(time.Second)
+	expires := out.GetAccessExpires().AsTime().Truncate(time.Second) //nolint:forbidigo // a token must not outlive its record
 	access, err := s.tokens.issue(t.account, t.login(), expires)
 	if err != nil {
 		return nil, err

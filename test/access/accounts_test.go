@@ -257,7 +257,7 @@ func TestAccountsKeepTheirSecrets(t *testing.T) {
 	call("send-reset", map[string]any{"email": email}, http.StatusOK)
 	call("reset", map[string]any{"token": link(), "new_password": passwords[3]}, http.StatusOK)
 
-	response, _ := p.send(http.MethodPost, "/auth/signup",
+	response, _ := p.send(http.MethodPost, "/auth/signup", //nolint:bodyclose // send has closed it
 		map[string]any{"cookies": true, "name": "the last user", "password": passwords[0]})
 	for _, c := range response.Cookies() {
 		if !strings.HasPrefix(c.Name, "__Host-") || !c.Secure || !c.HttpOnly {

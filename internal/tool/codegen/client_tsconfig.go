@@ -40,7 +40,7 @@ func importExtension(dir string) string {
 // readTSConfig returns the text of a configuration without its comments, followed by that of the ones that it extends, so
 // that the first match of a setting is the one in effect. It skips files that it cannot read; the compiler reports those.
 func readTSConfig(path string, seen map[string]bool) string {
-	raw, err := os.ReadFile(path)
+	raw, err := os.ReadFile(path) //nolint:gosec // a file of the developer's own project
 	if err != nil || seen[path] {
 		return ""
 	}
@@ -72,7 +72,7 @@ func readTSConfig(path string, seen map[string]bool) string {
 func findUpward(dir string, names ...string) string {
 	for {
 		for _, name := range names {
-			if _, err := os.Stat(filepath.Join(dir, name)); err == nil {
+			if _, err := os.Stat(filepath.Join(dir, name)); err == nil { //nolint:gosec // in the developer's own project
 				return filepath.Join(dir, name)
 			}
 		}

@@ -17,7 +17,7 @@ import (
 )
 
 // Password is the password of every user that SignUp creates.
-const Password = "a password for tests" //nolint:gosec // it protects nothing
+const Password = "a password for tests"
 
 // Form is what a user enters to sign up. It needs an address or a name.
 type Form struct {
