@@ -15,7 +15,7 @@ func TestPublicPackagesAreDocumented(t *testing.T) {
 	n := 0
 	for _, p := range list(t, root) {
 		name := p.name()
-		if !strings.HasPrefix(name, "pkg/") {
+		if !strings.HasPrefix(name, "pkg/") || strings.Contains(name, "/internal/") {
 			continue
 		}
 		n++

@@ -1,0 +1,24 @@
+package accounts_test
+
+import (
+	"github.com/rocketcycle/rocketcycle/pkg/accounts"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// Add accounts that send their links by mail, and reserve some names.
+func ExampleAdd() {
+	app := platform.Application{Name: "tickets"}
+	accounts.Add(&app, accounts.Config{
+		Send:    accounts.SMTPFromEnv(),
+		LinkURL: "https://tickets.example/",
+		OnSignUp: func(_ txn.Tx, user accounts.User, _ map[string]string) error {
+			if concern.Normalize(user.Name) == "support" {
+				return txn.Errorf(errcode.AlreadyExists, "this name is reserved")
+			}
+			return nil
+		},
+	})
+}
