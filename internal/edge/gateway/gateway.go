@@ -272,9 +272,10 @@ func (s *Gateway) drain(web *http.Server, delay time.Duration, abort context.Can
 			cutOff = fmt.Errorf("%d requests did not finish within the drain time-out of %v and were cut off", n,
 				s.calls.Config.DrainTimeout)
 		}
-		abort()
 		giveUp()
+		// Close first. A canceled request would tell its client that it has stopped waiting, and that is not retried.
 		cutOff = errors.Join(cutOff, web.Close())
+		abort()
 		s.grpc.Stop() // unblocks GracefulStop, unless a handler ignores its context
 		select {
 		case <-finished:
