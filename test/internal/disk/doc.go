@@ -1,0 +1,2 @@
+// Package disk simulates a power loss, on Linux.
+package disk
