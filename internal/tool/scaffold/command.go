@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/cli/program"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
+	"github.com/rocketcycle/rocketcycle/internal/tool/deploy"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devloop"
 	"github.com/rocketcycle/rocketcycle/internal/tool/importer"
 )
@@ -28,19 +29,20 @@ func Tool() *cobra.Command {
 
   rkcy new NAME   create a project
   rkcy dev        run it, and restart it after each change
-  rkcy gen        regenerate its code after changing a .proto file`)
+  rkcy gen        regenerate its code after changing a .proto file
+  rkcy deploy     put it on a server`)
 	root.AddCommand(Commands()...)
 	return root
 }
 
-// Commands returns the rkcy subcommands new, dev, gen, page, import and guard.
+// Commands returns the subcommands of rkcy.
 func Commands() []*cobra.Command {
 	dev := devloop.Command(
 		devloop.Step{Reads: isGenSource, Run: regenerate},
 		devloop.Step{Reads: isPageSource, Run: preparePage, Optional: true},
 		devloop.Step{Reads: isPageManifest, Helpers: new(pageServer).helpers, Optional: true},
 	)
-	return []*cobra.Command{newNew(), dev, newGen(), newPage(), newImport(), newGuard()}
+	return append([]*cobra.Command{newNew(), dev, newGen(), newPage(), newImport(), newGuard()}, deploy.Commands()...)
 }
 
 func usage(err error) error { return &edgecmd.ExitError{Code: edgecmd.ExitUsage, Err: err} }

@@ -64,7 +64,7 @@ var validName = regexp.MustCompile(`^[a-z][a-z0-9]*(-[a-z0-9]+)*$`)
 var reservedNames = []string{
 	"google", "imported", "rkcy", // packages that its code imports
 	"internal", "main", "nodemodules", "vendor", // directories and packages that tools treat specially
-	"git", "gitattributes", "github", "gitignore", // its data directory is its name after a dot
+	"dockerignore", "git", "gitattributes", "github", "gitignore", // its data directory is its name after a dot
 }
 
 // reservedModules lists the module paths that the go command takes for patterns or for its own modules.

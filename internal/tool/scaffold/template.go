@@ -73,7 +73,7 @@ func (p *project) place(name string) string {
 		name = strings.TrimPrefix(name, prefix)
 	}
 	switch {
-	case name == "gitignore", name == "gitattributes":
+	case name == "gitignore", name == "gitattributes", name == "dockerignore":
 		return "." + name
 	case name == "app_test.go":
 		return strings.ReplaceAll(p.Name, "-", "_") + "_app_test.go"
