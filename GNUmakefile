@@ -132,7 +132,7 @@ check-deployment: build
 	./deploy/check.sh
 
 .PHONY: check-compose
-check-compose: ## build the images and test the compose stack in a private container engine; needs root on Debian
+check-compose: ## test the compose stack, and deploy a new project, in a private container engine; needs root on Debian
 	./test/compose/check.sh
 
 .PHONY: kafka

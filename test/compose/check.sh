@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
-# Builds the images and tests the compose stack; see docker/README.md. This script installs
-# the missing tools, and runs scenario.sh in new network, mount and PID namespaces. When the
-# scenario ends, the kernel kills its processes and removes its networks and mounts.
+# Tests our compose stack, and the deployment of a new project; see docker/README.md. This script
+# installs the missing tools, and runs each scenario in new network, mount and PID namespaces. When
+# it ends, the kernel kills its processes and removes its networks and mounts.
 #
-# ENGINE is docker or podman. The default is docker if dockerd is installed.
+# SCENARIOS is stack, product, or both by default.
+# ENGINE is docker or podman, for the stack. The default is docker if dockerd is installed.
+# HOLD=1 keeps the namespaces after a failure, for nsenter, until the check is interrupted.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 PATH=$PATH:/usr/sbin
@@ -17,8 +19,8 @@ if [ -z "${ENGINE:-}" ]; then
 	! command -v dockerd >/dev/null || ENGINE=docker
 fi
 
-packages=(ca-certificates curl default-jre-headless gcc iproute2 iptables jq libc6-dev maven postgresql prometheus python3 wget)
-[ "$ENGINE" = docker ] || packages+=(aardvark-dns catatonit netavark podman runc)
+packages=(aardvark-dns ca-certificates catatonit curl default-jre-headless e2fsprogs gcc iproute2 iptables jq libc6-dev
+	libeatmydata1 maven netavark podman postgresql prometheus python3 runc wget)
 missing=()
 for package in "${packages[@]}"; do
 	[[ $(dpkg-query --show --showformat='${db:Status-Status}' "$package" 2>/dev/null) == installed* ]] || missing+=("$package")
@@ -29,33 +31,54 @@ if [ ${#missing[@]} -gt 0 ]; then
 	DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends "${missing[@]}" >/dev/null
 fi
 
-# Debian 12 has only Compose 1, which cannot read the compose file.
-compose_version=5.5.1
-COMPOSE=$(docker info --format '{{range .ClientInfo.Plugins}}{{if eq .Name "compose"}}{{.Path}}{{end}}{{end}}' 2>/dev/null) || true
-if [ ! -x "$COMPOSE" ]; then
-	prefix=$PWD/build/tools/docker-compose-$compose_version
-	COMPOSE=$prefix/bin/docker-compose
-	if [ ! -x "$COMPOSE" ]; then
+# from_conda NAME VERSION prints the path of a program from conda-forge, which it installs if necessary.
+from_conda() {
+	local prefix=$PWD/build/tools/$1-$2
+	if [ ! -x "$prefix/bin/$1" ]; then
 		if ! command -v micromamba >/dev/null; then
-			echo "Docker Compose is missing; install it, or install micromamba so that the check can get it from conda-forge" >&2
-			exit 1
+			echo "$1 $2 is missing; install micromamba, so that the check can get it from conda-forge" >&2
+			return 1
 		fi
-		micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "docker-compose=$compose_version"
+		micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "$1=$2" >&2
 	fi
-fi
+	echo "$prefix/bin/$1"
+}
 
-WORK=$(mktemp -d -t rkcy-compose-XXXXXXXX)
-CGROUP=/$(basename "$WORK")
+# Debian 12 has only Compose 1, which cannot read the compose files.
+COMPOSE=$(docker info --format '{{range .ClientInfo.Plugins}}{{if eq .Name "compose"}}{{.Path}}{{end}}{{end}}' 2>/dev/null) || true
+[ -x "$COMPOSE" ] || COMPOSE=$(from_conda docker-compose 5.5.1)
+
+root=$(mktemp -d -t rkcy-compose-XXXXXXXX)
+CGROUP=/$(basename "$root")
 cleanup() {
 	# Control groups outlive their namespaces.
 	find /sys/fs/cgroup"$CGROUP" /sys/fs/cgroup/*"$CGROUP" -depth -type d -delete 2>/dev/null || true
-	rm -rf "$WORK"
+	rm -rf "$root"
 }
 trap cleanup EXIT
 
-# The namespace has no route to other machines, so download everything now.
-go mod download
-go run -C test ./cmd/kafka jars >"$WORK/jars"
+# prepare_product creates a project as a user would, and builds the test that deploys it.
+prepare_product() {
+	go build -o "$WORK/rkcy" ./cmd/rkcy
+	"$WORK/rkcy" new shop --accounts --dir "$WORK/shop"
+	# With the packages' addresses in the lock file, the image's build finds them in this cache.
+	npm_config_cache=$WORK/npm npm_config_omit_lockfile_registry_resolved=false make -C "$WORK/shop" build
+	cp "$(from_conda caddy "$(sed -n 's/.*image: caddy://p' "$WORK/shop/compose.yaml")")" "$WORK/caddy.bin"
+	go test -C test -c -o "$WORK/product.test" ./compose
+}
 
-export ENGINE COMPOSE WORK CGROUP
-unshare --net --mount --pid --fork --kill-child --mount-proc test/compose/scenario.sh
+export COMPOSE CGROUP
+for scenario in ${SCENARIOS:-stack product}; do
+	export WORK=$root/$scenario
+	mkdir "$WORK"
+	# The namespace has no route to other machines, so download everything now.
+	go mod download
+	go run -C test ./cmd/kafka jars >"$WORK/jars"
+	engine=$ENGINE
+	if [ "$scenario" = product ]; then
+		prepare_product
+		engine=podman # without a daemon, it can be cut off from its disk
+	fi
+	ENGINE=$engine unshare --net --mount --pid --fork --kill-child --mount-proc test/compose/scenario.sh "$scenario"
+	rm -rf "$WORK"
+done

@@ -54,11 +54,11 @@ start_podman() {
 	done >/dev/null 2>&1 &
 
 	# The host's build cache matches only if the sources have the same paths, and the
-	# build does not trim them.
+	# build has the same flags.
 	local modules
 	modules=$(go env GOMODCACHE)
 	go_env=(GOPROXY=off "GOMODCACHE=$modules" GOCACHE=/host/go-build)
-	build_options=(--network host --cgroup-parent "$CGROUP" --layers=false --build-arg GOFLAGS=
+	build_options=(--network host --cgroup-parent "$CGROUP/build" --layers=false --build-arg "GOFLAGS=$(go env GOFLAGS)"
 		--volume "$modules:$modules:ro" --volume "$(go env GOCACHE):/host/go-build")
 }
 

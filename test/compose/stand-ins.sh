@@ -54,9 +54,33 @@ stand_in() {
 	rm -rf "$root"
 }
 
-# make_stand_ins imports all stand-ins. Its arguments are environment variables for Go.
+# make_web_stand_ins imports the stand-ins that only a project needs. Node.js may have libraries of its own, which the
+# project's Dockerfile would not copy, so the program itself goes into the stand-in for Go.
+make_web_stand_ins() {
+	local node
+	node=$(readlink -f "$(command -v node)")
+	mkdir -p "$WORK/golang/opt/node" "$WORK"/node/usr/local/{bin,lib/node_modules}
+	{ echo "$node"; ldd "$node" | sed -nE 's/.* => (\S+) .*/\1/p'; } | xargs cp --parents --target-directory="$WORK/golang/opt/node"
+	cp -R "$WORK/npm" "$WORK/golang/opt/npm-cache"
+	printf '#!/bin/sh\nexec /opt/node%s "$@"\n' "$node" | install /dev/stdin "$WORK/node/usr/local/bin/node"
+	cp -RL "$(dirname "$(readlink -f "$(command -v npm)")")/.." "$WORK/node/usr/local/lib/node_modules/npm"
+	stand_in node ''
+
+	install -D "$WORK/caddy.bin" "$WORK/caddy/usr/local/bin/caddy"
+	mkdir "$WORK/caddy/data"
+	stand_in caddy '' "ENV PATH=$path" 'ENV XDG_DATA_HOME=/data'
+}
+
+# make_stand_ins SCENARIO VARIABLE... imports the stand-ins for a scenario. The variables are the environment of Go.
 make_stand_ins() {
-	local path=/usr/local/bin:/usr/sbin:/usr/bin goroot java major
+	local scenario=$1 path=/usr/local/bin:/usr/sbin:/usr/bin goroot java major
+	shift
+	if [ "$scenario" = product ]; then
+		make_web_stand_ins
+		set -- "$@" npm_config_cache=/opt/npm-cache npm_config_offline=true "npm_config_registry=$(npm config get registry)"
+	else
+		stand_in prometheus 'prometheus wget' "ENV PATH=$path" 'ENTRYPOINT ["prometheus"]'
+	fi
 
 	stand_in debian '' "ENV PATH=$path"
 
@@ -64,7 +88,7 @@ make_stand_ins() {
 	mkdir -p "$WORK/golang$goroot"
 	cp -RL "$goroot"/{VERSION,go.env,bin,lib,pkg,src} "$WORK/golang$goroot"
 	install -D -m 644 {,"$WORK/golang"}/etc/ssl/certs/ca-certificates.crt
-	stand_in golang 'gcc libc6-dev' "ENV PATH=$goroot/bin:$path" "${@/#/ENV }"
+	stand_in golang 'gcc libc6-dev make' "ENV PATH=$goroot/bin:$path" "${@/#/ENV }"
 
 	major=$(closure postgresql | sed -nE 's/^postgresql-([0-9]+)$/\1/p')
 	install -D test/compose/stand-ins/postgres "$WORK/postgres/usr/local/bin/entrypoint"
@@ -78,7 +102,5 @@ make_stand_ins() {
 	install -D test/compose/stand-ins/kafka "$WORK/kafka/etc/kafka/docker/run"
 	install -D test/compose/stand-ins/kafka-api-versions "$WORK/kafka/opt/kafka/bin/kafka-broker-api-versions.sh"
 	touch "$WORK"/kafka/etc/kafka/docker/{server.properties,log4j2.yaml,tools-log4j2.yaml}
-	stand_in kafka default-jre-headless "ENV PATH=$java/bin:$path" 'USER appuser' 'CMD ["/etc/kafka/docker/run"]'
-
-	stand_in prometheus 'prometheus wget' "ENV PATH=$path" 'ENTRYPOINT ["prometheus"]'
+	stand_in kafka 'default-jre-headless libeatmydata1' "ENV PATH=$java/bin:$path" 'USER appuser' 'CMD ["/etc/kafka/docker/run"]'
 }
