@@ -19,7 +19,7 @@ func newDeploy() *cobra.Command {
 		Use:   "deploy",
 		Short: "Deploy a project to the servers in its deploy.yaml",
 		Long: `Deploy the project in the working directory to the servers in its deploy.yaml.
-A server needs only Docker, and this machine the docker command with its Compose plugin.
+A server needs only Docker, and this machine the docker command with its Compose and Buildx plugins.
 
 The first run creates the directory secrets and the file admin.key. Each run builds the image
 on the server, checks the new version, migrates the database, replaces the program, and takes

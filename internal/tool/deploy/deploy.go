@@ -155,6 +155,8 @@ func (d *deployment) startServers(ctx context.Context) error {
 	if err := e.cli(ctx, "log", "recover", "--backup", copied, "--yes", "--reason", "rkcy deploy --restore"); err != nil {
 		return fmt.Errorf("restore the backup: %w", err)
 	}
+	// The database now belongs to a new log, so a second restore would be refused.
+	d.printf("the backup is restored; if a later step fails, deploy again without --restore")
 	return nil
 }
 
@@ -247,6 +249,10 @@ func (d *deployment) finish(ctx context.Context) error {
 		quiet.stdout = io.Discard
 		if err := quiet.docker(ctx, "image", "prune", "--force", "--filter", "label=rkcy.project="+d.name); err != nil {
 			return fmt.Errorf("remove the old images: %w", err)
+		}
+		// Each build also leaves its sources, node_modules and program in the build cache, which not every engine limits.
+		if err := quiet.docker(ctx, "builder", "prune", "--force", "--filter", "until=24h"); err != nil {
+			return fmt.Errorf("trim the build cache: %w", err)
 		}
 	}
 	// A problem need not be this version's, and some pass by themselves, such as replicas that are still being copied.

@@ -126,6 +126,14 @@ func TestSecretsAreCreatedOnceAndAdminKeyStaysHere(t *testing.T) {
 	}
 }
 
+func TestDeploymentRemovesWhatOlderBuildsHaveLeft(t *testing.T) {
+	enterProject(t, "domain: one")
+	calls, err := runDeploy(t)
+	if err != nil || !strings.Contains(calls, " image prune ") || !strings.Contains(calls, " builder prune ") {
+		t.Errorf("got %v; calls:\n%s", err, calls)
+	}
+}
+
 func TestFailureBeforeReplacementLeavesProgramAlone(t *testing.T) {
 	for _, step := range []string{"* build *", "*tar -x*", "* kafka postgres", "* caddy adapt", "* --dry-run", "* db migrate", "* --reason *"} {
 		enterProject(t, "domain: one")

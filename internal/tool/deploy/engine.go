@@ -54,7 +54,7 @@ func (e engine) docker(ctx context.Context, args ...string) error {
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) } // so that it can remove its container
 	err := cmd.Run()
 	if errors.Is(err, exec.ErrNotFound) {
-		return fmt.Errorf("%w; install Docker's command line with its Compose plugin", err)
+		return fmt.Errorf("%w; install Docker's command line with its Compose and Buildx plugins", err)
 	}
 	return err
 }

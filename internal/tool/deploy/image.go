@@ -26,6 +26,8 @@ func buildImage(ctx context.Context, e engine, image string) (err error) {
 	if err := vendorCheckout(); err != nil {
 		return err
 	}
+	// Without Buildx, docker would otherwise fall back to its old builder, and fail in the middle of the Dockerfile.
+	e.env = append(slices.Clip(e.env), "DOCKER_BUILDKIT=1")
 	return e.docker(ctx, "build", "--tag", image, ".")
 }
 
