@@ -135,7 +135,9 @@ func TestDeploymentRemovesWhatOlderBuildsHaveLeft(t *testing.T) {
 }
 
 func TestFailureBeforeReplacementLeavesProgramAlone(t *testing.T) {
-	for _, step := range []string{"* build *", "*tar -x*", "* kafka postgres", "* caddy adapt", "* --dry-run", "* db migrate", "* --reason *"} {
+	for _, step := range []string{
+		"* build *", "*tar -x*", "* kafka postgres", "* caddy adapt", "* --dry-run", "* db migrate", "* --reason *",
+	} {
 		enterProject(t, "domain: one")
 		t.Setenv("DEPLOYED", "ssh://root@one")
 		t.Setenv("FAIL", step)
