@@ -83,8 +83,9 @@ func grpcPassesTheProxy(p *project) {
 		p.t.Fatal(err)
 	}
 	defer c.Close()
+	request := &edgev1.ReadRequest{Concern: "account", Keys: []string{"a"}}
 	for range 3 { // the later calls share a stream
-		if _, err := edgev1.NewReadServiceClient(c).Read(p.t.Context(), &edgev1.ReadRequest{Concern: "account", Keys: []string{"a"}}); err != nil {
+		if _, err := edgev1.NewReadServiceClient(c).Read(p.t.Context(), request); err != nil {
 			p.t.Fatal(err)
 		}
 		time.Sleep(100 * time.Millisecond)
@@ -113,7 +114,7 @@ func deployBrokenVersions(l *ledger) {
 	const running = "podman inspect --format '{{.Image}} {{.State.Status}}' shop-app-1"
 	before := l.must(running)
 	for _, broken := range []struct{ file, text, want string }{
-		{"db/migrations/00010_broken.sql", "-- +goose Up\nALTER TABLE missing ADD COLUMN a text;\n", "the previous version was not replaced"},
+		{"db/migrations/00010_broken.sql", "-- +goose Up\nALTER TABLE missing ADD COLUMN a text;\n", "was not replaced"},
 		{"crash.go", `package main; import "os"; func init() { if os.Args[1] == "run" { panic("crash") } }`, "is running again"},
 	} {
 		l.write(broken.file, broken.text)

@@ -77,7 +77,8 @@ func (d *deployment) inspect(ctx context.Context) error {
 		d.upgrades = append(d.upgrades, container != "")
 	}
 	if len(d.Servers) > 1 && !d.isUpgrade() {
-		return fmt.Errorf("the first broker must exist before others can join it; deploy with only the first server in %s", settingsFile)
+		return fmt.Errorf("no server has the program; if they are all new, deploy with only the first server in %s, whose broker "+
+			`the others then join; if you have removed the containers, run "rkcy compose --server N up --detach" for each`, settingsFile)
 	}
 	if d.restore == "" {
 		return nil
