@@ -45,7 +45,7 @@ func (p *accountsPlatform) allAtOnce(route string, users int) time.Duration {
 	for n := range users {
 		clients.Go(func() {
 			for {
-				response, text := p.send(http.MethodPost, "/auth/"+route, //nolint:bodyclose // send has closed it
+				response, text := p.send(http.MethodPost, "/auth/"+route,
 					map[string]any{"name": fmt.Sprint("user", n), "password": benchPassword})
 				wait, err := strconv.Atoi(response.Header.Get("Retry-After"))
 				if err != nil {
@@ -84,7 +84,6 @@ func (p *accountsPlatform) rateDuringFlood(addresses int) float64 {
 		// Each flood has new addresses, which have not reached their limit yet.
 		from := fmt.Sprintf("10.%d.%d.%d", end.Unix()%256, n%addresses/256, n%addresses%256)
 		clients.Go(func() {
-			//nolint:bodyclose // send has closed it
 			p.send(http.MethodPost, "/auth/login", map[string]any{"name": fmt.Sprint("nobody", n), "password": "a guess"},
 				"X-Forwarded-For", from, "Grpc-Timeout", fmt.Sprint(max(time.Until(end).Milliseconds(), 1), "m"))
 		})

@@ -124,7 +124,7 @@ edge: {http: "127.0.0.1:0", grpc: "127.0.0.1:0", admin_api: true, trusted_proxie
 }
 
 // send returns the response to a request, and its body. header has pairs of a name and a value.
-func (p *accountsPlatform) send(method, path string, body any, header ...string) (*http.Response, string) {
+func (p *accountsPlatform) send(method, path string, body any, header ...string) (http.Response, string) {
 	var encoded []byte
 	if body != nil {
 		encoded = must(json.Marshal(body))
@@ -134,9 +134,9 @@ func (p *accountsPlatform) send(method, path string, body any, header ...string)
 	for i := 0; i < len(header); i += 2 {
 		request.Header.Set(header[i], header[i+1])
 	}
-	response := must(p.web.Do(request))
+	response := must(p.web.Do(request)) //nolint:bodyclose // the next line closes it
 	defer response.Body.Close()
-	return response, string(must(io.ReadAll(response.Body)))
+	return *response, string(must(io.ReadAll(response.Body)))
 }
 
 // staff returns a client of the application's own service.
@@ -257,7 +257,7 @@ func TestAccountsKeepTheirSecrets(t *testing.T) {
 	call("send-reset", map[string]any{"email": email}, http.StatusOK)
 	call("reset", map[string]any{"token": link(), "new_password": passwords[3]}, http.StatusOK)
 
-	response, _ := p.send(http.MethodPost, "/auth/signup", //nolint:bodyclose // send has closed it
+	response, _ := p.send(http.MethodPost, "/auth/signup",
 		map[string]any{"cookies": true, "name": "the last user", "password": passwords[0]})
 	for _, c := range response.Cookies() {
 		if !strings.HasPrefix(c.Name, "__Host-") || !c.Secure || !c.HttpOnly {

@@ -112,6 +112,8 @@ func newTunnelCertificate(dnsName string) (string, error) {
 
 // installSecrets is the script that puts an archive of secretsDir into the volume. The running program reloads some of the
 // files, so each is replaced by a rename. The database has only ever read its password once, so that identifies the set.
+//
+//nolint:gosec // a script, not a credential
 const installSecrets = `
 cd /secrets
 rm -rf .new && mkdir .new
