@@ -47,37 +47,37 @@ func TestLoginInBrowser(t *testing.T) {
 		}
 	}
 	run("rkcy new bank --accounts", "cd bank", "make test", "make run", "build/bank edge create account id=shop")
-	first := tab{t, browser.New(t, "WebSocket", "Failed to load resource")} // restarts and refused requests
-	open := func(b tab, url string) { b.check(chromedp.Do(b.ctx, chromedp.Navigate(url))) }
-	follow := func(b tab, purpose string) { b.eval(`location.href = "` + a.link(purpose) + `"`) }
+	first := browser.Tab{T: t, Ctx: browser.New(t, "WebSocket", "Failed to load resource")} // restarts and refused requests
+	open := func(b browser.Tab, url string) { b.Check(chromedp.Do(b.Ctx, chromedp.Navigate(url))) }
+	follow := func(b browser.Tab, purpose string) { b.Eval(`location.href = "` + a.link(purpose) + `"`) }
 
 	t.Log("sign up, and see a live change")
 	open(first, site.URL+"/#signup")
-	first.submit("#signup", "email", "ann@example.com", "password", "password")
-	first.await("#signup output", "common")
-	first.submit("#signup", "password", "seven blue kettles")
-	first.submit("#open", "account", "ann")
-	first.await("#accounts", "ann 100 shop 0")
-	first.await("#unconfirmed", "ann@example.com")
+	first.Submit("#signup", "email", "ann@example.com", "password", "password")
+	first.Await("#signup output", "common")
+	first.Submit("#signup", "password", "seven blue kettles")
+	first.Submit("#open", "account", "ann")
+	first.Await("#accounts", "ann 100 shop 0")
+	first.Await("#unconfirmed", "ann@example.com")
 	follow(first, "confirm")
-	first.submit("#confirm")
-	first.await("#confirm output", "confirmed")
+	first.Submit("#confirm")
+	first.Await("#confirm output", "confirmed")
 
 	t.Log("a reload, and a second tab")
 	site.short.Store(true)
 	open(first, site.URL+"/?again")
-	first.await("#user", "ann@example.com")
-	ctx, closeTab := chromedp.NewContext(first.ctx)
+	first.Await("#user", "ann@example.com")
+	ctx, closeTab := chromedp.NewContext(first.Ctx)
 	defer closeTab()
-	second := tab{t, ctx}
+	second := browser.Tab{T: t, Ctx: ctx}
 	open(second, site.URL)
-	first.submit("#transfer", "to", "shop", "amount", "10")
-	second.await("#accounts", "ann 90 shop 10")
-	first.await("#accounts", "ann 90 shop 10")
+	first.Submit("#transfer", "to", "shop", "amount", "10")
+	second.Await("#accounts", "ann 90 shop 10")
+	first.Await("#accounts", "ann 90 shop 10")
 
 	t.Log("several refreshes in each tab change nothing on the screen")
-	second.await("#transfer", "")
-	second.eval(`window.changes = [];
+	second.Await("#transfer", "")
+	second.Eval(`window.changes = [];
 		new MutationObserver(() => changes.push(document.body.innerText))
 			.observe(document.body, {subtree: true, childList: true, characterData: true}); ""`)
 	for range 6 {
@@ -89,38 +89,38 @@ func TestLoginInBrowser(t *testing.T) {
 			return nil
 		})
 	}
-	if changes := second.eval(`changes.join("\n")`); changes != "" {
+	if changes := second.Eval(`changes.join("\n")`); changes != "" {
 		t.Errorf("the screen has shown:\n%s", changes)
 	}
 	site.short.Store(false)
 
 	t.Log("a restart")
 	a.stop()
-	second.await("#state", "reconnecting")
+	second.Await("#state", "reconnecting")
 	run("make run", "build/bank edge transfer from=shop to=ann amount=3")
-	second.await("#accounts", "ann 93 shop 7")
-	first.await("#accounts", "ann 93 shop 7")
+	second.Await("#accounts", "ann 93 shop 7")
+	first.Await("#accounts", "ann 93 shop 7")
 
 	t.Log("a logout in one tab ends the other's screen, and a reload does not bring it back")
-	first.submit("#logout")
-	second.await("#login", "Password")
-	if text := second.eval("document.body.innerText"); strings.Contains(text, "shop") {
+	first.Submit("#logout")
+	second.Await("#login", "Password")
+	if text := second.Eval("document.body.innerText"); strings.Contains(text, "shop") {
 		t.Errorf("after the logout, the other tab shows %q", text)
 	}
 	open(first, site.URL+"/?anew#forgot")
 
 	t.Log("a reset, and a login with the new password, which the other tab follows")
-	first.submit("#forgot", "email", "ann@example.com")
+	first.Submit("#forgot", "email", "ann@example.com")
 	follow(first, "reset")
-	first.submit("#reset", "password", "eight red kettles")
-	second.await("#accounts", "ann 93")
-	second.submit("#logout")
-	first.submit("#login", "email", "ann@example.com", "password", "seven blue kettles")
-	first.await("#login output", "wrong")
-	first.submit("#login", "password", "eight red kettles")
-	second.await("#accounts", "ann 93")
-	first.await("#accounts", "ann 93")
-	first.checkWidths()
+	first.Submit("#reset", "password", "eight red kettles")
+	second.Await("#accounts", "ann 93")
+	second.Submit("#logout")
+	first.Submit("#login", "email", "ann@example.com", "password", "seven blue kettles")
+	first.Await("#login output", "wrong")
+	first.Submit("#login", "password", "eight red kettles")
+	second.Await("#accounts", "ann 93")
+	first.Await("#accounts", "ann 93")
+	checkWidths(first)
 }
 
 var errNotYet = errors.New("not yet")

@@ -56,11 +56,11 @@ func TestTickets(t *testing.T) {
 
 // buySeats uses the box office's page, while another customer reserves seats.
 func buySeats(a *apprentice) {
-	b := tab{a.t, browser.New(a.t, "Failed to load resource")}
-	b.check(chromedp.Do(b.ctx, chromedp.Navigate("http://"+a.game.names["localhost:11370"]+"/#signup")))
-	b.submit("#signup", "email", "dora@example.com", "password", "three green teapots")
-	b.submit("#sample")
-	b.await("#heading", "The Tempest: 98 seats left")
+	b := browser.Tab{T: a.t, Ctx: browser.New(a.t, "Failed to load resource")}
+	b.Check(chromedp.Do(b.Ctx, chromedp.Navigate("http://"+a.game.names["localhost:11370"]+"/#signup")))
+	b.Submit("#signup", "email", "dora@example.com", "password", "three green teapots")
+	b.Submit("#sample")
+	b.Await("#heading", "The Tempest: 98 seats left")
 	for _, command := range []string{
 		"platform token emil > emil.token",
 		"edge reserve show_id=tempest count=5 --token-file emil.token",
@@ -70,12 +70,12 @@ func buySeats(a *apprentice) {
 			a.t.Fatal(out)
 		}
 	}
-	b.await("#tempest-a5.sold", "A5")
-	b.check(chromedp.Do(b.ctx, chromedp.Click("#tempest-c7")))
-	b.submit("#buy")
-	b.await("#own", "C7 $60 paid")
-	b.submit("#reserve", "count", "2")
-	b.await("#heading", "The Tempest: 89 seats left")
-	b.await("#own", "Give back")
-	b.checkWidths()
+	b.Await("#tempest-a5.sold", "A5")
+	b.Check(chromedp.Do(b.Ctx, chromedp.Click("#tempest-c7")))
+	b.Submit("#buy")
+	b.Await("#own", "C7 $60 paid")
+	b.Submit("#reserve", "count", "2")
+	b.Await("#heading", "The Tempest: 89 seats left")
+	b.Await("#own", "Give back")
+	checkWidths(b)
 }

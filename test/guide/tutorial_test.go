@@ -207,64 +207,18 @@ func (a *apprentice) saved(f Fence) {
 	}
 }
 
-// tab is the project's page in a browser.
-type tab struct {
-	t   *testing.T
-	ctx context.Context
-}
-
-// await waits until the words of an element contain want.
-func (b tab) await(selector, want string) {
-	b.t.Helper()
-	want = strings.Join(strings.Fields(want), " ")
-	for late := time.Now().Add(2 * time.Minute); ; time.Sleep(100 * time.Millisecond) {
-		text, err := chromedp.Run(b.ctx, chromedp.Evaluate[string](fmt.Sprintf("document.querySelector(%q).innerText", selector)))
-		if err == nil && strings.Contains(strings.Join(strings.Fields(text), " "), want) {
-			return
-		}
-		if time.Now().After(late) {
-			b.t.Fatalf("%s shows %q, %v; want %q", selector, text, err, want)
-		}
-	}
-}
-
-func (b tab) eval(script string) string {
-	b.t.Helper()
-	result, err := chromedp.Run(b.ctx, chromedp.Evaluate[string](script))
-	b.check(err)
-	return result
-}
-
-// submit waits for a form, fills in the fields, which are pairs of a name and a value, and sends it.
-func (b tab) submit(form string, fields ...string) {
-	b.t.Helper()
-	b.await(form+" button:enabled", "")
-	script := fmt.Sprintf("form = document.querySelector(%q);", form)
-	for field := range slices.Chunk(fields, 2) {
-		script += fmt.Sprintf("form.elements[%q].value = %q;", field[0], field[1])
-	}
-	b.eval(script + `form.requestSubmit(); ""`)
-}
-
-func (b tab) check(err error) {
-	b.t.Helper()
-	if err != nil {
-		b.t.Fatal(err)
-	}
-}
-
 var screenshots = flag.String("screenshots", "", "directory for pictures of the pages")
 
 // checkWidths checks that the page fits a desktop and a phone.
-func (b tab) checkWidths() {
+func checkWidths(b browser.Tab) {
 	for _, width := range []int64{1280, 360} {
-		b.check(chromedp.Do(b.ctx, chromedp.EmulateViewport(width, 800)))
-		if got := must(chromedp.Run(b.ctx, chromedp.Evaluate[int64]("document.documentElement.scrollWidth"))); got > width {
-			b.t.Errorf("the page is %d pixels wide, in a window of %d", got, width)
+		b.Check(chromedp.Do(b.Ctx, chromedp.EmulateViewport(width, 800)))
+		if got := must(chromedp.Run(b.Ctx, chromedp.Evaluate[int64]("document.documentElement.scrollWidth"))); got > width {
+			b.T.Errorf("the page is %d pixels wide, in a window of %d", got, width)
 		}
 		if *screenshots != "" {
-			picture := must(chromedp.Run(b.ctx, chromedp.CaptureScreenshot()))
-			b.check(os.WriteFile(filepath.Join(*screenshots, fmt.Sprint(b.t.Name(), "-", width, ".png")), picture, 0o600))
+			picture := must(chromedp.Run(b.Ctx, chromedp.CaptureScreenshot()))
+			b.Check(os.WriteFile(filepath.Join(*screenshots, fmt.Sprint(b.T.Name(), "-", width, ".png")), picture, 0o600))
 		}
 	}
 }
@@ -316,11 +270,11 @@ func TestTutorial(t *testing.T) {
 	const page = "docs/tutorial.md"
 	childproc.Need(t, "npm")
 	a := newApprentice(t)
-	var b tab
+	var b browser.Tab
 	// On a busy machine, the tutorial takes longer than one browser may live.
 	load := func() {
-		b = tab{t, browser.New(t, "WebSocket", "Failed to load resource")} // restarts and refused requests
-		b.check(chromedp.Do(b.ctx, chromedp.Navigate("http://"+a.game.names["localhost:11370"])))
+		b = browser.Tab{T: t, Ctx: browser.New(t, "WebSocket", "Failed to load resource")} // restarts and refused requests
+		b.Check(chromedp.Do(b.Ctx, chromedp.Navigate("http://"+a.game.names["localhost:11370"])))
 	}
 	ids, n := map[string]string{}, 0
 	checks := 0
@@ -343,9 +297,9 @@ func TestTutorial(t *testing.T) {
 		case "diff":
 			a.patch(f)
 		case "text":
-			b.await("#accounts", strings.Join(f.Text, " "))
+			b.Await("#accounts", strings.Join(f.Text, " "))
 			// Neither an edit of the page nor a restart of the program reloads it.
-			if count := b.eval(`String(window.checks = (window.checks ?? 0) + 1)`); count != fmt.Sprint(checks+1) {
+			if count := b.Eval(`String(window.checks = (window.checks ?? 0) + 1)`); count != fmt.Sprint(checks+1) {
 				t.Errorf("%v: the page has been reloaded", f)
 			}
 			checks++
@@ -361,13 +315,13 @@ func TestTutorial(t *testing.T) {
 	}
 	// The forms work too.
 	load()
-	b.await("#accounts", "alice 40")
-	b.check(chromedp.Do(b.ctx, chromedp.Click("#transfer button")))
-	b.await("#accounts", "alice 30")
-	b.await("#transfer output", "Done")
-	b.check(chromedp.Do(b.ctx, chromedp.Click("#create button")))
-	b.await("#create output", "exists")
-	b.checkWidths()
+	b.Await("#accounts", "alice 40")
+	b.Check(chromedp.Do(b.Ctx, chromedp.Click("#transfer button")))
+	b.Await("#accounts", "alice 30")
+	b.Await("#transfer output", "Done")
+	b.Check(chromedp.Do(b.Ctx, chromedp.Click("#create button")))
+	b.Await("#create output", "exists")
+	checkWidths(b)
 }
 
 func TestPatched(t *testing.T) {
