@@ -418,6 +418,12 @@ func serve(ctx context.Context, s serveConfig) error {
 		return <-done
 	case <-n.Ready():
 	}
+	if s.flags.embedded {
+		awaitIndexes(ctx, n, s.node.Logger)
+	}
+	if ctx.Err() != nil {
+		return <-done
+	}
 	t.SetReady(func() bool { return ctx.Err() == nil && n.Serving() })
 	if err := s.announce(Addresses{
 		HTTP: n.HTTPAddr(), GRPC: n.GRPCAddr(), Portal: n.PortalAddr(), PortalGRPC: n.PortalGRPCAddr(), Metrics: t.Addr(),
@@ -426,6 +432,19 @@ func serve(ctx context.Context, s serveConfig) error {
 		return errors.Join(err, <-done)
 	}
 	return <-done
+}
+
+// maxIndexWait limits awaitIndexes, because a large table or a forgotten older processor can delay a build for any time.
+const maxIndexWait = 30 * time.Second
+
+// awaitIndexes delays the "ready" line of an embedded run. A developer who has added an index uses it as soon as that
+// line appears, and even the index of an empty table takes seconds to build.
+func awaitIndexes(ctx context.Context, n *node.Node, logger *slog.Logger) {
+	limited, cancel := context.WithTimeout(ctx, maxIndexWait)
+	defer cancel()
+	if err := n.AwaitIndexes(limited); err != nil && ctx.Err() == nil {
+		logger.Warn(`requests that need a new index fail until it is built; "status" shows its progress`, "reason", err)
+	}
 }
 
 // announce completes the startup. It writes the addresses to the ready file and to an embedded run's serversFile, if

@@ -2,10 +2,14 @@ package node
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"slices"
+	"time"
 
 	"go.opentelemetry.io/otel/attribute"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/base/telemetry"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
@@ -58,6 +62,42 @@ func (r *processorRole) setIndexes(s *registry.State) error {
 		return nil
 	}
 	return s.CheckUnique(r.cfg.concernNames(), r.ownIndexes)
+}
+
+// AwaitIndexes waits until requests can use the application's indexes, except for those whose build has failed or is
+// paused. If ctx ends first, the error says what is missing. Call it after Ready. It returns at once unless the node
+// both runs transactions and builds indexes, because it would depend on processes that may not have started.
+//
+// Ready cannot include this wait: a build begins only when the last older processor has stopped, and a rolling upgrade
+// stops that one only when the new one is ready.
+func (n *Node) AwaitIndexes(ctx context.Context) error {
+	if !n.cfg.Roles.Processor || n.buildTarget() == nil || len(n.processors.ownIndexes) == 0 {
+		return nil
+	}
+	for {
+		err := n.checkIndexes(ctx)
+		if err == nil || supervise.Sleep(ctx, 50*time.Millisecond) != nil {
+			return err
+		}
+	}
+}
+
+// checkIndexes returns an error if an index of the application is pending, or may be.
+func (n *Node) checkIndexes(ctx context.Context) error {
+	s := n.member.State()
+	if n.processors.indexes.Load().Revision < s.IndexRevision() {
+		return errors.New("the processor has not learned the phases of the indexes")
+	}
+	at, err := n.guard.Target.Position(ctx) // the guard's own position can be a second old
+	if err != nil {
+		return fmt.Errorf("read the state of the indexes: %w", err)
+	}
+	for _, x := range s.Indexes() {
+		if slices.Contains(n.processors.ownIndexes, x.GetName()) && indexing.IsPending(&at, x) {
+			return fmt.Errorf("the index %s has not been built yet", x.GetName())
+		}
+	}
+	return nil
 }
 
 // hasPartitions reports whether the processor has been assigned any partitions, even if it does not serve them yet.

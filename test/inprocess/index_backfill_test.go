@@ -1,6 +1,7 @@
 package inprocess
 
 import (
+	"context"
 	"log/slog"
 	"slices"
 	"strings"
@@ -184,6 +185,26 @@ func TestScanFromProcessorOfAnotherConcern(t *testing.T) {
 	got, err := txn.Do(t.Context(), p, txn.Invoke[*rkcyv1.IndexKeys](bookBetweenTickets(), shipment(1, "ann")))
 	if err != nil || !slices.Equal(got.GetKeys(), []string{"1/1"}) {
 		t.Errorf("got %v, %v", got, err)
+	}
+}
+
+// After AwaitIndexes, the first scan succeeds, whether the index came with its Concern or was added later.
+func TestIndexIsUsableAfterAwaitIndexes(t *testing.T) {
+	for name, added := range map[string]bool{"backfilled": false, "added": true} {
+		t.Run(name, func(t *testing.T) {
+			older, newer := depotApplication(), depotApplication()
+			if added {
+				older.Concerns[0].Indexes = nil
+			}
+			w := newDepot(t, older)
+			w.must(w.publish(newer))
+			p := w.start(newer, node.AllRoles())
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			w.must(p.node.AwaitIndexes(ctx))
+			_, err := list(ctx, p, "ann")
+			w.must(err)
+		})
 	}
 }
 

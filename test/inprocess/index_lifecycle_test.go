@@ -1,6 +1,7 @@
 package inprocess
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"maps"
@@ -310,6 +311,9 @@ func TestFailedBuildAffectsOnlyItsIndex(t *testing.T) {
 	p = w.start(newer, node.AllRoles())
 	w.awaitIndex("ticket_type", hasFailed)
 	w.awaitIndex("ticket_by_tag", hasFailed)
+	starting, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	w.must(p.node.AwaitIndexes(starting)) // a failed build must not hold up a start
 	w.awaitIndex("ticket_by_owner", inPhase(rkcyv1.IndexState_PHASE_ACTIVE))
 	w.wantOutput(newer, "status", true, "error: index ticket_type cannot be built", duplicate, tooLong)
 	scan := indextree.Scan("ticket_by_tag", "all", &rkcyv1.IndexScan{Limit: 10})

@@ -169,6 +169,15 @@ func Invalidate(ctx context.Context, log kafka.Config, names topology.Names, s *
 	return nil
 }
 
+// IsPending reports whether requests cannot use an index yet, but will be able to without an operator's help. at is the
+// position of the primary target.
+func IsPending(at *storageapi.Position, x *rkcyv1.IndexState) bool {
+	if x.GetFailure() != "" || x.GetPace().GetPaused() {
+		return false
+	}
+	return x.GetPhase() != rkcyv1.IndexState_PHASE_ACTIVE || !at.Indexes[x.GetName()].Filled() || needsRebuild(at, x)
+}
+
 // needsRebuild reports whether an active index is stale at a position, or will be once a restored database has caught up
 // with its build.
 func needsRebuild(at *storageapi.Position, x *rkcyv1.IndexState) bool {
