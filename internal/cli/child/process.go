@@ -16,6 +16,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/parentdeath"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 )
@@ -207,15 +208,14 @@ func (c *Process) wasReady() bool {
 // run runs one process until it exits. When ctx is done, the process is interrupted, and killed
 // after drainWait.
 func (c *Process) run(ctx context.Context) error {
-	// Pdeathsig fires when the thread that started the child exits, not the process, so keep that
-	// thread alive.
-	runtime.LockOSThread()
+	runtime.LockOSThread() // for parentdeath
 	defer runtime.UnlockOSThread()
 	cmd := exec.Command(c.cfg.Program, c.cfg.Args...)
 	cmd.Args[0] = c.cfg.Name
 	cmd.Env = c.cfg.Env
 	cmd.Dir = c.cfg.Dir
-	cmd.SysProcAttr = endWithParent()
+	// In a separate process group, the child gets no Ctrl-C. This process stops its children in order.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	lease, err := cmd.StdinPipe()
 	if err != nil {
 		return err
@@ -228,7 +228,8 @@ func (c *Process) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := cmd.Start(); err != nil {
+	release, err := parentdeath.Start(cmd, syscall.SIGKILL)
+	if err != nil {
 		return err
 	}
 	c.cfg.Logger.Info("child started", "pid", cmd.Process.Pid)
@@ -239,6 +240,7 @@ func (c *Process) run(ctx context.Context) error {
 	ending.Go(func() { c.end(ctx, cmd.Process, gone) })
 	copying.Wait() // read to EOF first, because Wait closes the pipes
 	err = cmd.Wait()
+	release()
 	_ = lease.Close()
 	close(gone)
 	ending.Wait()

@@ -16,6 +16,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/parentdeath"
 )
 
 var (
@@ -47,6 +49,23 @@ func (s *Server) command(ctx context.Context, program string, args ...string) *e
 	}
 	cmd.SysProcAttr = attributes
 	return cmd
+}
+
+// closeFilesOnExec marks this process's file descriptors close-on-exec. librdkafka's pipes are
+// inheritable, and PostgreSQL refuses to start if it inherits hundreds of them.
+func closeFilesOnExec() {
+	dir, err := os.Open("/dev/fd")
+	if err != nil {
+		return
+	}
+	// Unlike os.ReadDir, this examines no entry, which could fail for a descriptor that has just been closed.
+	names, _ := dir.Readdirnames(0)
+	_ = dir.Close()
+	for _, name := range names {
+		if fd, err := strconv.Atoi(name); err == nil && fd > 2 {
+			syscall.CloseOnExec(fd)
+		}
+	}
 }
 
 // launch starts the postmaster and returns when it accepts connections.
@@ -92,7 +111,6 @@ func (s *Server) launch(ctx context.Context, addr string) (*process, error) {
 	// The server must outlive the startup context.
 	cmd := s.command(context.WithoutCancel(ctx), "postgres", args...)
 	cmd.Stdout, cmd.Stderr = logFile, logFile
-	endWithParent(cmd.SysProcAttr)
 	p := &process{cmd: cmd, dataDir: s.dataDir(), done: make(chan struct{})}
 	if err := p.start(); err != nil {
 		return nil, err
@@ -116,20 +134,19 @@ func (s *Server) launch(ctx context.Context, addr string) (*process, error) {
 	}
 }
 
-// start runs the command from a locked OS thread, which lives until the command exits. The kernel
-// sends the parent-death signal when the creating thread exits, and the Go runtime may otherwise
-// end that thread early.
+// start runs the command, which gets the signal for a fast shutdown if this process dies.
 func (p *process) start() error {
 	started := make(chan error)
 	go func() {
-		runtime.LockOSThread()
+		runtime.LockOSThread() // for parentdeath
 		defer runtime.UnlockOSThread()
-		err := p.cmd.Start()
+		release, err := parentdeath.Start(p.cmd, syscall.SIGINT)
 		started <- err
 		if err != nil {
 			return
 		}
 		p.err = p.cmd.Wait()
+		release()
 		close(p.done)
 	}()
 	return <-started

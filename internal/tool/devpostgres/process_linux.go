@@ -7,26 +7,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"syscall"
 )
-
-// endWithParent makes the kernel request a fast shutdown when the thread that started the process
-// exits.
-func endWithParent(a *syscall.SysProcAttr) { a.Pdeathsig = syscall.SIGINT }
-
-// closeFilesOnExec marks this process's file descriptors close-on-exec. librdkafka's pipes are
-// inheritable, and PostgreSQL refuses to start if it inherits hundreds of them.
-func closeFilesOnExec() {
-	files, err := os.ReadDir("/proc/self/fd")
-	if err != nil {
-		return
-	}
-	for _, f := range files {
-		if fd, err := strconv.Atoi(f.Name()); err == nil && fd > 2 {
-			syscall.CloseOnExec(fd)
-		}
-	}
-}
 
 // stat returns the state and the parent of a process.
 func stat(pid int) (state byte, parent int) {

@@ -6,16 +6,12 @@ import (
 	"os/exec"
 	"strconv"
 	"strings"
-	"syscall"
 )
 
-// endWithParent does nothing on this platform. If the parent is killed, the server keeps running,
-// and the next start reports it.
-func endWithParent(*syscall.SysProcAttr) {}
-
-func closeFilesOnExec() {}
-
-func zombie(int) bool { return false }
+func zombie(pid int) bool {
+	state, _ := ps(pid, "state")
+	return strings.HasPrefix(state, "Z")
+}
 
 func childrenOf(pid int) []int {
 	out, err := exec.Command("pgrep", "-P", strconv.Itoa(pid)).Output() //nolint:gosec // the argument is a PID
@@ -31,14 +27,20 @@ func childrenOf(pid int) []int {
 	return children
 }
 
-// serves reports whether pid may be a PostgreSQL server.
-func serves(pid int, _ string) bool {
-	out, err := exec.Command("ps", "-o", "comm=", "-p", strconv.Itoa(pid)).Output() //nolint:gosec // the argument is a PID
-	return err != nil || strings.Contains(string(out), "postgres")
+// serves reports whether pid may be a server for dataDir. After a reboot, it may be that of another PostgreSQL.
+func serves(pid int, dataDir string) bool {
+	command, err := ps(pid, "command")
+	return err != nil || strings.Contains(command, dataDir)
 }
 
 // stopped reports whether a signal has stopped the process.
 func stopped(pid int) bool {
-	out, err := exec.Command("ps", "-o", "state=", "-p", strconv.Itoa(pid)).Output() //nolint:gosec // the argument is a PID
-	return err == nil && strings.Contains(string(out), "T")
+	state, _ := ps(pid, "state")
+	return strings.HasPrefix(state, "T")
+}
+
+// ps returns a property of a process.
+func ps(pid int, property string) (string, error) {
+	out, err := exec.Command("ps", "-ww", "-o", property+"=", "-p", strconv.Itoa(pid)).Output() //nolint:gosec // no input of a user
+	return strings.TrimSpace(string(out)), err
 }

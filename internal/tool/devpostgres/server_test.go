@@ -434,7 +434,7 @@ func TestParentWithManyFiles(t *testing.T) {
 	}
 	// initdb fails only under a low limit, such as the usual 1,024, so also look at what a program inherits.
 	shell := &Server{binaries: binaries{dir: "/bin"}}
-	if err := shell.command(t.Context(), "sh", "-c", fmt.Sprintf("test ! -e /proc/self/fd/%d", pipe[0])).Run(); err != nil {
+	if err := shell.command(t.Context(), "sh", "-c", fmt.Sprintf("test ! -e /dev/fd/%d", pipe[0])).Run(); err != nil {
 		t.Errorf("a program inherited descriptor %d: %v", pipe[0], err)
 	}
 	s, err := Start(t.Context(), Config{})
