@@ -4,6 +4,11 @@
 set -euo pipefail
 usage="usage: peer-keys.sh PLATFORM.ENVIRONMENT DIRECTORY"
 name=${1:?$usage}
+# The openssl of macOS is LibreSSL, which lacks some of the options below.
+if [[ $(openssl version) != "OpenSSL "[3-9]* ]]; then
+	echo 'peer-keys.sh needs OpenSSL 3 or newer; on macOS, run "brew install openssl"' >&2
+	exit 1
+fi
 umask 077
 mkdir "${2:?$usage}"
 cd "$2"

@@ -22,7 +22,7 @@ import (
 func TestDBCommandsStartStoppedEmbeddedDatabase(t *testing.T) {
 	dir := t.TempDir()
 	// PostgreSQL runs as another user, who must be able to traverse the path.
-	for at := dir; at != os.TempDir() && at != "/"; at = filepath.Dir(at) {
+	for at := dir; at != filepath.Clean(os.TempDir()) && at != "/"; at = filepath.Dir(at) {
 		if err := os.Chmod(at, 0o711); err != nil {
 			t.Fatal(err)
 		}

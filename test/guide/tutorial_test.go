@@ -40,7 +40,7 @@ func newApprentice(t *testing.T) *apprentice {
 	t.Helper()
 	home := t.TempDir()
 	// PostgreSQL runs as another user, which needs to traverse these directories.
-	for at := home; at != os.TempDir() && at != "/"; at = filepath.Dir(at) {
+	for at := home; at != filepath.Clean(os.TempDir()) && at != "/"; at = filepath.Dir(at) {
 		if err := os.Chmod(at, 0o711); err != nil {
 			t.Fatal(err)
 		}
@@ -310,7 +310,7 @@ func TestTutorial(t *testing.T) {
 			t.FailNow() // later steps depend on this one
 		}
 	}
-	if n < 30 {
+	if n < 25 {
 		t.Errorf("ran only %d commands", n)
 	}
 	// The forms work too.

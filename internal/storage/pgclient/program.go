@@ -25,7 +25,7 @@ func ProgramDirs(program string) (dirs []string) {
 	}
 	for _, pattern := range []string{
 		"/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin", "/opt/homebrew/opt/postgresql@*/bin",
-		"/usr/local/opt/postgresql@*/bin",
+		"/usr/local/opt/postgresql@*/bin", "/opt/homebrew/opt/libpq/bin", "/usr/local/opt/libpq/bin",
 	} {
 		found, _ := filepath.Glob(pattern) // the patterns are valid
 		dirs = append(dirs, found...)

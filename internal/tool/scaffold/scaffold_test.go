@@ -339,7 +339,7 @@ func inProject(t *testing.T, dir string, env []string, program string, args ...s
 func traversableDir(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
-	for at := dir; at != os.TempDir() && at != "/"; at = filepath.Dir(at) {
+	for at := dir; at != filepath.Clean(os.TempDir()) && at != "/"; at = filepath.Dir(at) {
 		if err := os.Chmod(at, 0o711); err != nil {
 			t.Fatal(err)
 		}
