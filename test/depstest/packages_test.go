@@ -27,6 +27,9 @@ type pkg struct {
 	CgoFiles   []string
 	Imports    []string
 	Deps       []string
+	Dir        string
+	ImportMap  map[string]string
+	DepOnly    bool
 }
 
 // name returns the import path relative to the module.

@@ -150,14 +150,7 @@ func diskFull(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=160m,mode=755"); err != nil {
-		t.Skipf("cannot mount a tmpfs (needs root): %v", err)
-	}
-	t.Cleanup(func() {
-		if err := syscall.Unmount(dir, syscall.MNT_DETACH); err != nil {
-			t.Error(err)
-		}
-	})
+	mountSmall(t, dir, "size=160m,mode=755")
 	s, err := devpostgres.Start(t.Context(), devpostgres.Config{DataDir: filepath.Join(dir, "pg")})
 	if err != nil {
 		t.Fatal(err)
