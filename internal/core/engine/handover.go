@@ -50,8 +50,7 @@ func (d *dispatcher) enqueueRequests(s *Submission) {
 
 // readRequest is the counterpart of decoder.decodeValue for a message that was handed over.
 func (d *dispatcher) readRequest(m *message) error {
-	original := m.request.Visit
-	if original == nil { // only a first visit is handed over as a value; anything else is decoded as if it came from the log
+	if m.request.Txn == nil { // only a first visit is handed over as a value; anything else is decoded as if it came from the log
 		m.encoded()
 		return d.decoder.decodeValue(m)
 	}
@@ -59,17 +58,17 @@ func (d *dispatcher) readRequest(m *message) error {
 		m.memory = &visitMemory{}
 	}
 	// The edge is the same program, and has routed the visit, so its protocol version and partition need no check.
-	m.visit = m.memory.copyFirstVisit(original)
-	d.out.localEdge = original.GetTxn().GetReplyTo().GetEdge()
+	m.visit = m.memory.copyFirstVisit(m.request)
+	d.out.localEdge = m.request.Txn.GetReplyTo().GetEdge()
 	return txnstate.CheckVisit(m.visit)
 }
 
-// copyFirstVisit returns a copy of a first visit for the engine to change. The edge needs the original if it falls back
-// to the log. The two share only strings and the payload, which nobody changes.
-func (all *visitMemory) copyFirstVisit(original *rkcyv1.Visit) *rkcyv1.Visit {
+// copyFirstVisit returns a copy of the visit of a request for the engine to change. The edge needs the original if it
+// falls back to the log. The two share only strings and the payload, which nobody changes.
+func (all *visitMemory) copyFirstVisit(original *txnstate.Request) *rkcyv1.Visit {
 	// Locks and idempotency records outlive the visit, and their ids must keep neither it nor the original in memory.
 	ids := new([4][16]byte)
-	v := copyTo(&all.visit, original)
+	v := copyTo(&all.visit, original.Visit())
 	v.Target = v.GetTarget().CloneVT()
 	v.Txn = copyTo(&all.txn, v.GetTxn())
 	t := v.GetTxn()
@@ -93,7 +92,7 @@ func (all *visitMemory) copyFirstVisit(original *rkcyv1.Visit) *rkcyv1.Visit {
 }
 
 // copyTo makes a shallow copy of a message in the given memory and returns it, or returns nil for nil. That is safe
-// because nobody writes to the message, not even the protobuf runtime; see txnstate.Request.Visit.
+// because nobody writes to the message, not even the protobuf runtime; see txnstate.Request.Txn.
 func copyTo[M any](memory, message *M) *M {
 	if message == nil {
 		return nil

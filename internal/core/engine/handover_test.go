@@ -17,9 +17,10 @@ import (
 func requestOf(r logrecord.Record) *txnstate.Request {
 	decoded := &rkcyv1.ProcessRecord{}
 	serialized(nil, decoded.UnmarshalVT(r.Value))
+	v := decoded.GetVisit()
 	return &txnstate.Request{
 		Topic: r.Topic, Partition: r.Partition, Key: string(r.Key), Headers: r.Headers, Writer: r.Writer, Sequence: r.Sequence,
-		Visit: decoded.GetVisit(), Size: len(r.Value),
+		Txn: v.GetTxn(), Target: v.GetTarget(), CutNumber: v.GetCutNumber(), Size: len(r.Value),
 	}
 }
 
@@ -36,18 +37,18 @@ func handedOver(e *Engine, r logrecord.Record) *message {
 
 func wantOriginal(tb testing.TB, request *txnstate.Request, r logrecord.Record) {
 	tb.Helper()
-	if want := requestOf(r).Visit; !proto.Equal(request.Visit, want) {
-		tb.Errorf("the engine has changed the request %v to %v", want, request.Visit)
+	if want := requestOf(r).Visit(); !proto.Equal(request.Visit(), want) {
+		tb.Errorf("the engine has changed the request %v to %v", want, request.Visit())
 	}
 }
 
 // localRequest returns the record of a transaction from edge 7, with an idempotency key.
 func (s *stepper) localRequest(key, command string, instances ...string) logrecord.Record {
 	r := requestOf(s.request(command, instances...))
-	t := r.Visit.GetTxn()
+	t := r.Txn
 	t.ReplyTo.Edge = 7
 	t.Idempotency = &rkcyv1.Idempotency{Key: key, Fingerprint: []byte("f"), Coordinator: &rkcyv1.Participant{Topic: s.tp.Topic}}
-	r.Visit = txnstate.FirstVisit(t, "", fixedRoute{})
+	r.Target = txnstate.FirstTarget(t, "", fixedRoute{})
 	return r.Record()
 }
 

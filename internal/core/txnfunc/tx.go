@@ -50,11 +50,11 @@ type tx struct {
 	arena          *txnstate.Arena
 	collected      []*rkcyv1.Step
 	saga, readOnly bool
-	version        int
-	// nowMs is the result of Now. It begins as startMs, and advances only in a saga.
-	startMs, nowMs int64
 	// irreversible is true if history has a step that cannot be undone.
 	irreversible bool
+	version      int
+	// nowMs is the result of Now. It begins as startMs, and advances only in a saga.
+	startMs, nowMs int64
 
 	// recorded lists, for each instance, the recorded calls of a transaction that the run has not repeated yet.
 	recorded map[instance][]*rkcyv1.Step

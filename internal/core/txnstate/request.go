@@ -26,12 +26,23 @@ type Request struct {
 	// Writer and Sequence are set by the queue, and are the same on every route.
 	Writer, Sequence uint64
 
-	// Visit is a first visit whose strings are valid UTF-8. It must not be used with reflection, which writes to a message.
-	Visit *rkcyv1.Visit
-	// Value is an encoded ProcessRecord if Visit is nil.
+	// Txn is the transaction that the request starts, or nil. Its strings are valid UTF-8. Txn and Target must not be
+	// used with reflection, which writes to a message.
+	Txn *rkcyv1.Transaction
+	// Target and CutNumber are the fields of that name in the transaction's first visit.
+	Target    *rkcyv1.Step
+	CutNumber uint64
+	// Value is an encoded ProcessRecord if Txn is nil.
 	Value []byte
 	// Size is the length of the value of Record.
 	Size int
+}
+
+// Visit returns the first visit of r.Txn, which must not be nil. The result shares Txn and Target with r.
+func (r *Request) Visit() *rkcyv1.Visit {
+	return &rkcyv1.Visit{
+		Txn: r.Txn, Attempt: 1, CheckIdempotency: r.Txn.Idempotency != nil, Target: r.Target, CutNumber: r.CutNumber,
+	}
 }
 
 // Record encodes r.
@@ -42,8 +53,8 @@ func (r *Request) Record() logrecord.Record {
 	w := codec.Writer{Bytes: append(make([]byte, 0, len(r.Key)+r.Size), r.Key...)}
 	out.Key = slices.Clip(w.Bytes)
 	out.Value = r.Value
-	if r.Visit != nil {
-		w.Trusted(1, r.Visit) // ProcessRecord.visit
+	if r.Txn != nil {
+		w.Trusted(1, r.Visit()) // ProcessRecord.visit
 		out.Value = w.Bytes[len(r.Key):]
 	}
 	return out

@@ -225,25 +225,24 @@ func Destination(v *rkcyv1.Visit, router Router) (concern, key string) {
 // with the given partition key. If that is empty or cannot be routed, it starts in the coordinator partition of its
 // idempotency key, or else at Home.
 func FirstVisit(t *rkcyv1.Transaction, partitionKey string, router Router) *rkcyv1.Visit {
-	v := &rkcyv1.Visit{}
-	InitFirstVisit(v, t, partitionKey, router)
-	return v
+	r := Request{Txn: t, Target: FirstTarget(t, partitionKey, router)}
+	return r.Visit()
 }
 
-// InitFirstVisit is like FirstVisit, but fills in the empty visit v.
-func InitFirstVisit(v *rkcyv1.Visit, t *rkcyv1.Transaction, partitionKey string, router Router) {
-	v.Txn, v.Attempt, v.CheckIdempotency = t, 1, t.GetIdempotency() != nil
+// FirstTarget returns the target of the FirstVisit, which may be nil.
+func FirstTarget(t *rkcyv1.Transaction, partitionKey string, router Router) *rkcyv1.Step {
 	if t.GetCall().GetFunction() == "" { // a command names its own instance
-		return
+		return nil
 	}
 	if partitionKey != "" && !strings.Contains(partitionKey, "}") { // a brace would end the tag early
 		if key := CoordinatorKey("{" + partitionKey + "}"); txnlimit.CheckKey(key) == nil { // routed like a tag
-			v.Target = Place(router.IdempotencyCoordinator(), key)
+			return Place(router.IdempotencyCoordinator(), key)
 		}
 	}
-	if v.GetTarget() == nil && !v.GetCheckIdempotency() {
-		v.Target = Home(t, router)
+	if t.GetIdempotency() != nil {
+		return nil
 	}
+	return Home(t, router)
 }
 
 // Place returns a target that selects the partition of a key, but uses no instance.

@@ -235,7 +235,7 @@ func (a *Aggregator) returned(b *batch, err error) {
 func (a *Aggregator) sendToLog(b *batch, unsure bool) {
 	if a.OnAppend != nil {
 		for _, r := range b.requests {
-			a.OnAppend(r.Visit.GetTxn(), r.Size)
+			a.OnAppend(r.Txn, r.Size)
 		}
 	}
 	r := b.requests.Record()

@@ -82,7 +82,7 @@ func (c *Client) askAgain(call *Call) {
 		return
 	}
 	// Position requests are few, because concurrent queries share them.
-	isRead := call.repeats.request.Visit != nil
+	isRead := call.repeats.request.Txn != nil
 	if isRead && !c.copyBudget.take(time.Now()) {
 		// The random pause spreads the calls out, so that one is due soon after each reward.
 		call.repeats.timer.Reset(rand.N(firstRepeatPause)) //nolint:gosec // the pause is no secret
@@ -97,8 +97,8 @@ func (c *Client) askAgain(call *Call) {
 	// The original may still be running, and may take locks. If they had the same id, the markers of one would release
 	// the locks of the other. A position request takes none, and keeps its id.
 	if isRead {
-		request.Visit = request.Visit.CloneVT()
-		request.Visit.Txn.Id = id[:]
+		request.Txn = request.Txn.CloneVT()
+		request.Txn.Id = id[:]
 	}
 	c.cfg.Queue.Add(context.Background(), &request, copyReceipt{call})
 	c.Flush()

@@ -140,7 +140,7 @@ func TestOnlyAwaitedReadWithoutKeyIsAskedAgain(t *testing.T) {
 			queue := &confirmingQueue{}
 			c, _ := newTestClient(t, func(cfg *Config) { cfg.Queue = queue })
 			run(c)
-			if len(queue.requests) != 1 || queue.requests[0].Visit.GetTxn().GetReplyTo().GetAsksAgain() {
+			if len(queue.requests) != 1 || queue.requests[0].Txn.GetReplyTo().GetAsksAgain() {
 				t.Errorf("%s: sent as %v", name, queue.requests)
 			}
 		}

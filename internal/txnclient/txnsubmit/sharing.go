@@ -188,11 +188,11 @@ func (c *Client) newRun(g *readGroup, calls []*Call) *Call {
 		run.audience.Invite(call.caller())
 	}
 	id, request := txn.NewID(), *leader.repeats.request
-	request.Visit = request.Visit.CloneVT()
-	request.Visit.CutNumber = c.cutNumber.Load() // a rider may have seen a later cut than the leader
-	t := request.Visit.Txn
+	request.Txn = request.Txn.CloneVT()
+	request.CutNumber = c.cutNumber.Load() // a rider may have seen a later cut than the leader
+	t := request.Txn
 	t.Id, t.Live, t.Sharers = id[:], rkcyv1.LiveRun_LIVE_RUN_ONCE, run.audience.Sharers
-	request.Size = sizeInRecord(request.Visit)
+	request.Size = sizeInRecord(request.Visit())
 	// If the response is lost, the run ends a little after the last of its riders.
 	deadline := time.Now().Add(time.UnixMilli(t.GetDeadlineMs()).Sub(c.cfg.Now()) + time.Second)
 	run.Call = Call{client: c, id: id, waiter: run, deadline: deadline, repeats: repeats{request: &request}, sharing: sharing{run: run}}
@@ -201,7 +201,7 @@ func (c *Client) newRun(g *readGroup, calls []*Call) *Call {
 }
 
 // txn and caller describe a call that may be held, or a shared run.
-func (call *Call) txn() *rkcyv1.Transaction { return call.repeats.request.Visit.GetTxn() }
+func (call *Call) txn() *rkcyv1.Transaction { return call.repeats.request.Txn }
 
 func (call *Call) caller() txn.Caller { return txnstate.CallerOf(call.txn()) }
 

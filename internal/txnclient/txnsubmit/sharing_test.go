@@ -28,7 +28,7 @@ type readers struct {
 type sentQueue struct{ sent chan *rkcyv1.Transaction }
 
 func (q *sentQueue) Add(_ context.Context, r *txnstate.Request, receipt Receipt) {
-	q.sent <- r.Visit.GetTxn()
+	q.sent <- r.Txn
 	receipt.Sent(nil)
 }
 

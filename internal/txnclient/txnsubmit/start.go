@@ -65,7 +65,6 @@ type Call struct {
 // read it after the call has finished.
 type firstVisit struct {
 	txnstate.Request
-	visit       rkcyv1.Visit
 	txn         rkcyv1.Transaction
 	step        rkcyv1.Step
 	replyTo     rkcyv1.ReplyTo
@@ -180,17 +179,18 @@ func (f *firstVisit) setKey(r *Request) error {
 // goes to the key's coordinator partition.
 func (c *Client) route(f *firstVisit, partitionKey string) (err error) {
 	t := &f.txn
-	txnstate.InitFirstVisit(&f.visit, t, partitionKey, c.cfg.Router)
-	f.visit.CutNumber = c.cutNumber.Load()
-	f.replyTo.AsksAgain = !c.cfg.RecordReads && txnstate.MayAskAgain(&f.visit)
-	concern, key := txnstate.Destination(&f.visit, c.cfg.Router)
+	f.Txn = t
+	f.Target = txnstate.FirstTarget(t, partitionKey, c.cfg.Router)
+	f.CutNumber = c.cutNumber.Load()
+	visit := f.Visit()
+	f.replyTo.AsksAgain = !c.cfg.RecordReads && txnstate.MayAskAgain(visit)
+	concern, key := txnstate.Destination(visit, c.cfg.Router)
 	f.Topic, f.Partition, err = c.cfg.Router.Route(concern, key)
 	if err != nil {
 		return err
 	}
 	f.coordinator.Topic, f.coordinator.Partition = f.Topic, f.Partition
 	f.Key = key
-	f.Visit = &f.visit
 
 	// A worker in this process decodes nothing, and would copy invalid text into records that nobody could read.
 	for _, text := range [...]string{
@@ -201,7 +201,7 @@ func (c *Client) route(f *firstVisit, partitionKey string) (err error) {
 			return txn.Errorf(errcode.InvalidArgument, "%q, which describes the request or its caller, is not valid UTF-8", text)
 		}
 	}
-	f.Size = sizeInRecord(&f.visit)
+	f.Size = sizeInRecord(visit)
 	if limit := c.cfg.RecordBytes() / 2; f.Size > limit {
 		return txn.Errorf(errcode.InvalidArgument, "the transaction has %d bytes; at most %d are allowed", f.Size, limit).
 			With(errdetail.LimitBytes, strconv.Itoa(limit))

@@ -61,9 +61,11 @@ type (
 func (c *Invoker) render(r *RequestCtx, resolve access.Resolver, result *txn.Result, hashed bool) (rendering, error) {
 	memo, caller := r.memo.Load(), r.Client.Caller
 	key := resultKey{r.Target, r.Conn.Codec, caller.EndUser && r.needsRules()}
+	// If the closures referred to result, it would move to the heap in every call, even in one that is not rendered.
+	value, version := result.Value, result.Version
 	shared, err := txnsubmit.Memoize(memo, key, func() (*sharedResult, error) {
 		out := r.Target.Output.New().Interface()
-		if err := codec.UnmarshalUntrusted(result.Value, out); err != nil { // an older program may have stored it
+		if err := codec.UnmarshalUntrusted(value, out); err != nil { // an older program may have stored it
 			return nil, txn.Errorf(errcode.Internal, "the result is not a %s: %w", r.Target.Output.Descriptor().FullName(), err)
 		}
 		return &sharedResult{message: out}, nil
@@ -73,7 +75,7 @@ func (c *Invoker) render(r *RequestCtx, resolve access.Resolver, result *txn.Res
 	}
 	encode := func(m proto.Message, sum [sha256.Size]byte) (rendering, error) {
 		return txnsubmit.Memoize(memo, renderingKey{key, sum}, func() (rendering, error) {
-			return c.encode(key.codec, m, result.Version, hashed)
+			return c.encode(key.codec, m, version, hashed)
 		})
 	}
 	if memo == nil || !key.masked {
