@@ -7,23 +7,25 @@
 #   tools/typescript.sh tour URL   run the rpg's tour of the client against an edge
 #   tools/typescript.sh signin DIR bundle the page of the sign-in test into DIR
 #   tools/typescript.sh offline DIR the same for the page and the workload of the tests on bad networks
+#   tools/typescript.sh publish TAG [FLAG...]
+#                                  publish the client with the version of a Git tag; the flags go to "npm publish"
 #
 # Every command builds first, unless the sources are unchanged.
-# Without Node.js, it prints a notice and succeeds, unless the variable CI is set.
+# Without Node.js, it prints a notice and succeeds, unless it should publish or the variable CI is set.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 command=${1:-}
 case $command in
-build | test | tour | signin | offline) ;;
+build | test | tour | signin | offline | publish) ;;
 *)
-	echo "usage: $0 build [EXAMPLE...] | test | tour URL... | signin DIR | offline DIR" >&2
+	echo "usage: $0 build [EXAMPLE...] | test | tour URL... | signin DIR | offline DIR | publish TAG [FLAG...]" >&2
 	exit 2
 	;;
 esac
 
 if ! command -v npm >/dev/null || ! node -e 'process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)' 2>/dev/null; then
 	missing="Node.js 20 or newer with npm is not installed; .ci/setup installs it"
-	if [ -n "${CI:-}" ]; then
+	if [ -n "${CI:-}" ] || [ "$command" = publish ]; then
 		echo "$missing" >&2
 		exit 1
 	fi
@@ -108,5 +110,20 @@ offline)
 	# The package ws is CommonJS, and needs "require".
 	node_modules/.bin/esbuild test/e2e/offline/workload.ts --bundle --platform=node --format=esm --log-level=warning --outfile="$2/workload.mjs" \
 		--banner:js='import { createRequire } from "node:module"; const require = createRequire(import.meta.url);'
+	;;
+publish) # from a copy, so that the version comes from the tag alone
+	tag=${2:?name the tag, such as v0.1.0}
+	mkdir "$out/package"
+	cp -R clients/typescript/{dist,package.json} LICENSE "$out/package"
+	# Outside the repository, relative links lead nowhere.
+	sed -e '/^## Development$/,$d' -e "s|](\.\./\.\./|](https://github.com/rocketcycle/rocketcycle/blob/$tag/|g" \
+		clients/typescript/README.md >"$out/package/README.md"
+	cd "$out/package"
+	npm pkg set "version=${tag#v}"
+	npm pkg delete scripts devDependencies
+	# "npm install" takes the version that is marked as the latest, which must not be a prerelease.
+	channel=latest
+	[[ $tag != *-* ]] || channel=next
+	npm publish --tag "$channel" "${@:3}"
 	;;
 esac

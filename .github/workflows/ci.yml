@@ -26,6 +26,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          fetch-depth: ${{ inputs.slice && '0' || '1' }} # a slice may need the last tag
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # With micromamba, .ci/setup installs newer versions of Node.js and pg_dump than Debian has.
       - uses: mamba-org/setup-micromamba@v2
@@ -41,6 +42,42 @@ jobs:
       - if: ${{ !inputs.slice }}
         run: .ci/run
       - if: ${{ inputs.slice }}
+        name: Let the scenario "upgrade" start from the last tag
+        run: |
+          if previous=$(git describe --tags --abbrev=0 --match 'v[0-9]*' HEAD^); then
+            echo "RKCY_CHAOS_PREVIOUS=$previous" >>"$GITHUB_ENV"
+          else
+            echo "There is no earlier tag, so the scenario is skipped."
+          fi
+      - if: ${{ inputs.slice }}
         run: .ci/setup && make build && make test-all SLICE="$NAME"
         env:
           NAME: ${{ inputs.slice }}
+
+  # These machines have only what a new user has: Go, a C compiler, make and Node.js.
+  platforms:
+    if: ${{ !inputs.slice }}
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [macos-latest, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache-dependency-path: "**/go.sum"
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 24
+      - run: make build
+      # Without the variable CI, a test that needs another program, such as nginx, is skipped.
+      - run: env -u CI make test
+      - name: Test the embedded servers
+        run: go test -short ./internal/base/parentdeath ./internal/tool/devbroker ./internal/tool/devpostgres
+      - name: Install rkcy, and run a new project
+        run: go test -timeout 30m -run '^TestInstall$' ./internal/tool/scaffold

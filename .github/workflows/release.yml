@@ -1,4 +1,4 @@
-# The tag itself publishes the Go module, which contains the TypeScript client. This workflow checks it, and announces it.
+# The tag itself publishes the Go module. This workflow checks it, and then publishes rkcy and the TypeScript client.
 name: Release
 
 on:
@@ -13,31 +13,82 @@ jobs:
     uses: ./.github/workflows/ci.yml
 
   install:
-    runs-on: ubuntu-latest
+    strategy:
+      matrix:
+        os: [ubuntu-latest, macos-latest]
+    runs-on: ${{ matrix.os }}
     steps:
       - uses: actions/setup-go@v6
         with:
           go-version: stable
           cache: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 24
       - name: Build and test a new project, without a checkout
         run: |
           go install "github.com/rocketcycle/rocketcycle/cmd/rkcy@$GITHUB_REF_NAME"
           rkcy new ledger
           make -C ledger build test
 
-  announce:
+  rkcy:
     needs: [gate, install]
     runs-on: ubuntu-latest
     permissions:
       contents: write
     steps:
       - uses: actions/checkout@v5
-      - name: Create the release from its entry in the changelog
-        env:
-          GH_TOKEN: ${{ github.token }}
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: stable
+          cache: false
+      # A prerelease, such as v0.2.0-rc.1, takes the entry of the version that it leads to, which needs no date yet.
+      - name: Take the release notes from the changelog
         run: |
-          awk -v version="${GITHUB_REF_NAME#v}" '/^## / { keep = $2 == version && !/not yet released/; next } keep' CHANGELOG.md >notes.md
-          test -s notes.md || { echo "CHANGELOG.md has no released entry for $GITHUB_REF_NAME" >&2; exit 1; }
-          prerelease=false
-          [[ $GITHUB_REF_NAME != *-* ]] || prerelease=true
-          gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file notes.md --prerelease="$prerelease"
+          awk -v tag="$GITHUB_REF_NAME" '
+            BEGIN { version = substr(tag, 2); prerelease = sub(/-.*/, "", version) }
+            /^## / { keep = $2 == version && (prerelease || !/not yet released/); next }
+            keep' CHANGELOG.md |
+            sed -E "s|\]\(([^):]+)\)|]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/\1)|g" >"$RUNNER_TEMP/notes.md"
+          test -s "$RUNNER_TEMP/notes.md" || { echo "CHANGELOG.md has no released entry for $GITHUB_REF_NAME" >&2; exit 1; }
+      - uses: goreleaser/goreleaser-action@v6
+        with:
+          version: "~> v2"
+          args: release --release-notes ${{ runner.temp }}/notes.md
+        env:
+          GITHUB_TOKEN: ${{ github.token }}
+          GORELEASER_CURRENT_TAG: ${{ github.ref_name }} # a release may share its commit with a prerelease
+
+  # This comes last, because npm never accepts the same version twice.
+  npm:
+    needs: rkcy
+    runs-on: ubuntu-latest
+    permissions:
+      contents: read
+      id-token: write # for trusted publishing, and for the package's provenance
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: stable
+          cache: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 24 # trusted publishing needs npm 11.5.1
+          package-manager-cache: false
+      - run: tools/typescript.sh build
+      # Only a package that exists can have a trusted publisher, so the first release needs a token.
+      - name: Publish the TypeScript client
+        env:
+          NPM_TOKEN: ${{ secrets.NPM_TOKEN }}
+        run: |
+          if [ -n "$NPM_TOKEN" ]; then
+            registry=$(npm config get registry)
+            npm config set "${registry#https:}:_authToken" "$NPM_TOKEN"
+          fi
+          tools/typescript.sh publish "$GITHUB_REF_NAME" --provenance

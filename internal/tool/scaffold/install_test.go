@@ -19,7 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 )
 
-// fakeVersion is the version under which TestInstall serves the checkout. It is constant, so that the build cache keeps
+// fakeVersion is the version under which the tests serve the checkout. It is constant, so that the build cache keeps
 // the unchanged packages from one run to the next.
 const fakeVersion = "v0.0.0-installtest"
 
@@ -30,22 +30,34 @@ func TestInstall(t *testing.T) {
 	}
 	childproc.Need(t, "npm")
 	home := traversableDir(t)
-	goEnv := func(name string) string { return strings.TrimSpace(inProject(t, home, nil, "go", "env", name)) }
+	env := append(publishModule(t), "GOBIN="+home)
+	inProject(t, home, env, "go", "install", modulePath+"/cmd/rkcy@"+fakeVersion)
+	s := startDev(t, newLedger(t, home, env), env...)
+	s.awaitReady()
+	s.post("/v1/accounts", `{"id":"alice"}`, "alice")
+	s.send(http.MethodGet, "/main.js", "", "EdgeClient")
+}
+
+// publishModule serves the checkout as fakeVersion, and returns the environment in which the go command finds it.
+func publishModule(t *testing.T) (env []string) {
+	t.Helper()
+	goEnv := func(name string) string { return strings.TrimSpace(inProject(t, root(t), nil, "go", "env", name)) }
 	borrowModuleCache(t, goEnv("GOMODCACHE"))
-	env := []string{
-		goFlags(), "GOBIN=" + home, "GOPROXY=file://" + fileProxy(t) + "," + goEnv("GOPROXY"), "GONOPROXY=none", "GONOSUMDB=*",
+	return []string{
+		goFlags(), "GOPROXY=file://" + fileProxy(t) + "," + goEnv("GOPROXY"), "GONOPROXY=none", "GONOSUMDB=*",
 		"GODEBUG=goindex=0", // the go command's index assumes that the files of a version never change
 	}
-	inProject(t, home, env, "go", "install", modulePath+"/cmd/rkcy@"+fakeVersion)
+}
+
+// newLedger creates a project with the rkcy in home, checks that it depends on fakeVersion, and returns its directory.
+func newLedger(t *testing.T, home string, env []string) string {
+	t.Helper()
 	inProject(t, home, env, "./rkcy", "new", "ledger")
 	dir := filepath.Join(home, "ledger")
 	if got := inProject(t, dir, env, "go", "list", "-m", modulePath); got != modulePath+" "+fakeVersion+"\n" {
 		t.Errorf("the project depends on %s", got)
 	}
-	s := startDev(t, dir, env...)
-	s.awaitReady()
-	s.post("/v1/accounts", `{"id":"alice"}`, "alice")
-	s.send(http.MethodGet, "/main.js", "", "EdgeClient")
+	return dir
 }
 
 // checkoutFile implements zip.File.

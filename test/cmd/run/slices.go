@@ -228,6 +228,7 @@ const (
 	edgeFailureTests = "^TestOutcomesSurviveEdgeFailures$" // in internal/cli
 	workloadTests    = "^TestWorkload$"                    // in test/isolation
 	chaosTests       = "^TestChaos$"                       // in test/faults
+	publishingTests  = "^TestPublish(Rkcy|Client)$"        // in internal/tool/scaffold
 	drills           = "^TestDrill"                        // in test/e2e
 	releases         = "^TestDrill(Release|Job)"           // the drills that change a running application
 	// These tests, in internal/kafka and test/inprocess, skip their assertions on Apache Kafka.
@@ -241,7 +242,7 @@ const (
 // other versions of the servers.
 var all = []slice{
 	{"packages", "the packages that need no race detector, the guides and the browser tests", []call{
-		plain(sequential...).without(brokerClients...).skip(longSimulations),
+		plain(sequential...).without(brokerClients...).skip(longSimulations + "|" + publishingTests),
 		plain("test/...").without("test/e2e", "test/isolation", "test/inprocess").skip(chaosTests),
 		plain("test/inprocess").only(browserTests + "|" + embeddedTests),
 		plain("internal/kafka").only(embeddedTests),
@@ -286,6 +287,8 @@ var all = []slice{
 	}},
 	{"drill", "disasters and operator mistakes, with their remedies", []call{plain("test/e2e").only(drills).skip(releases)}},
 	{"releases", "upgrades and rollbacks under load, and a job over a million instances", []call{plain("test/e2e").only(releases)}},
+	{"publishing", "a rehearsal of a release, with a local module proxy and a local npm registry",
+		[]call{plain("internal/tool/scaffold").only(publishingTests)}},
 	{"deployment", "vulnerabilities in dependencies, images, manifests and units",
 		[]call{{targets: []string{"vuln", "check-deployment"}}}},
 	{"compose", "the compose stack, in containers", []call{{targets: []string{"check-compose"}}}},
