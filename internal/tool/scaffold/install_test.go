@@ -35,7 +35,7 @@ func TestInstall(t *testing.T) {
 	s := startDev(t, newLedger(t, home, env), env...)
 	s.awaitReady()
 	s.post("/v1/accounts", `{"id":"alice"}`, "alice")
-	s.send(http.MethodGet, "/main.js", "", "EdgeClient")
+	s.send(http.MethodGet, "/src/client.ts", "", "EdgeClient")
 }
 
 // publishModule serves the checkout as fakeVersion, and returns the environment in which the go command finds it.
