@@ -24,8 +24,8 @@ func Start(cmd *exec.Cmd, signal syscall.Signal) (release func(), _ error) {
 func startWatched(cmd *exec.Cmd, signal syscall.Signal) (release func(), _ error) {
 	// The shell starts first, so that its failure leaves no command to stop. A second line releases it.
 	const script = `read -r pid && { read -r line || kill "-$0" "$pid"; }`
-	shell := exec.Command("/bin/sh", "-c", script, strconv.Itoa(int(signal))) //nolint:gosec // the argument is a number
-	shell.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}                   // it must survive the terminal's signals
+	shell := exec.Command("/bin/sh", "-c", script, strconv.Itoa(int(signal)))
+	shell.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // it must survive the terminal's signals
 	pipe, err := shell.StdinPipe()
 	if err != nil {
 		return nil, err

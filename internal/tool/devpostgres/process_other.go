@@ -14,7 +14,7 @@ func zombie(pid int) bool {
 }
 
 func childrenOf(pid int) []int {
-	out, err := exec.Command("pgrep", "-P", strconv.Itoa(pid)).Output() //nolint:gosec // the argument is a PID
+	out, err := exec.Command("pgrep", "-P", strconv.Itoa(pid)).Output()
 	if err != nil {
 		return nil
 	}
@@ -41,6 +41,6 @@ func stopped(pid int) bool {
 
 // ps returns a property of a process.
 func ps(pid int, property string) (string, error) {
-	out, err := exec.Command("ps", "-ww", "-o", property+"=", "-p", strconv.Itoa(pid)).Output() //nolint:gosec // no input of a user
+	out, err := exec.Command("ps", "-ww", "-o", property+"=", "-p", strconv.Itoa(pid)).Output()
 	return strings.TrimSpace(string(out)), err
 }
