@@ -35,7 +35,7 @@ their structure and their current data.
 First stop the requests, wait until "status" shows a LAG of 0, and stop the application. The
 command reads the log, and changes nothing unless the application has stopped and the database
 has every acknowledged change. It also refuses while there are rejected rows, running sagas or
-delayed transactions.`,
+pending retries.`,
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return servers.with(cmd, app, false, func(cfg platformfile.Config, log kafka.Config) error {

@@ -69,7 +69,7 @@ sources and change handlers start paused.`,
 		"replay the old log up to this time, in RFC 3339 format, or as far as possible with \"now\"")
 	cmd.Flags().BoolVar(&f.clone, "clone", false, "accept a backup or a copy of the database of another platform or environment")
 	cmd.Flags().BoolVar(&f.discardPending, "discard-pending", false,
-		"drop the delayed transactions, scheduled calls and running sagas in the database instead of resuming them")
+		"drop the scheduled calls, running sagas and pending retries in the database instead of resuming them")
 	cmd.Flags().BoolVar(&f.acceptLoss, "accept-loss", false, "delete the old log even if it has data that the database lacks")
 	cmd.Flags().BoolVar(&f.undoErasures, "undo-erasures", false,
 		"accept a database or backup from before an erasure, which you must then repeat")
@@ -216,7 +216,7 @@ func printRecovery(w io.Writer, plan *recovery.Plan, address string) error {
 				"make sure that the address is that of a copy", from.Platform, from.Environment))
 	}
 	if len(plan.Resumed) > 0 {
-		lines = append(lines, fmt.Sprintf("resume: delayed transactions and running sagas: %d", len(plan.Resumed)))
+		lines = append(lines, fmt.Sprintf("resume: running sagas and pending retries: %d", len(plan.Resumed)))
 	}
 	if plan.Calls > 0 {
 		lines = append(lines, "keep: scheduled calls: "+plan.CallCount(plan.Calls))
@@ -257,7 +257,7 @@ type recoverResult struct {
 	Log string `json:"log"`
 	// Restored is true if the backup is restored to the primary database.
 	Restored bool `json:"restored"`
-	// CutNumber is the first cut number of the old log whose transactions are lost.
+	// CutNumber marks the start of the loss: transactions with this cut number or a later one are lost.
 	CutNumber uint64 `json:"cut_number"`
 	// Time is when that cut number began, by the clock of a processor.
 	Time *time.Time `json:"time,omitempty"`
@@ -267,7 +267,7 @@ type recoverResult struct {
 	Unknown []string `json:"unknown"`
 	// Transactions are the IDs of up to 10,000 committed or unfinished transactions that are lost.
 	Transactions []string `json:"transactions"`
-	// Resumed are the IDs of the delayed transactions and running sagas that continue.
+	// Resumed are the IDs of the running sagas and other unfinished transactions that continue.
 	Resumed []string `json:"resumed"`
 	// ScheduledCalls is the number of scheduled calls that are kept. With a replay, it is an upper bound.
 	ScheduledCalls int64 `json:"scheduled_calls"`

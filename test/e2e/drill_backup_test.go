@@ -493,7 +493,7 @@ func TestDrillSagaResumesFromBackup(t *testing.T) {
 	p.stop()
 	d.loseDatabase()
 
-	const resumes = "resume: delayed transactions and running sagas: 1"
+	const resumes = "resume: running sagas and pending retries: 1"
 	d.runRecover("--backup", before, "--until", until, "--dry-run").want(t, 0, resumes)
 	if r := d.runRecover("--backup", during, "--until", "now", "--dry-run"); strings.Contains(r.stdout, "resume: ") {
 		t.Errorf("the plan resumes a saga that ends during the replay:\n%s", r.stdout)

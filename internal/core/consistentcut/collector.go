@@ -358,7 +358,7 @@ func (c *Collector) classify(e entry) {
 		return
 	case e.change.GetOutcomes() != nil:
 		f.blocks = append(f.blocks, e.change)
-	case e.key == "": // the Pending record of a delayed transaction or a saga
+	case e.key == "": // the Pending record of a retry or a saga
 		// Skip a record that the database has already applied. The transaction's next Pending record
 		// may be in a partition that is not read again, so reapplying this record could revive a
 		// transaction that has ended.

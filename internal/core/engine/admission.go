@@ -32,7 +32,7 @@ func (x *executor) arrive(p *partition, v *rkcyv1.Visit) {
 			break
 		}
 	}
-	// Even a delayed transaction that is due waits while a new owner reads its backlog. That may hold a cancellation
+	// Even work whose start time has come waits while a new owner reads its backlog. That may hold a cancellation
 	// that was sent in good time.
 	awaitsStart := isDelayed(v) && v.GetVisit() == 0
 	if awaitsStart && (v.GetTxn().GetNotBeforeMs() > x.env.nowMs || p.hasBacklog()) {

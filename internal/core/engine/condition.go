@@ -77,7 +77,7 @@ func (e *Engine) Conditions() (out []Condition) {
 		if limit := e.env.timerLimit(p); max(p.timers.Bytes(timers.Requested), p.timers.Bytes(timers.Scheduled)) > limit/2 {
 			out = append(out, Condition{
 				Partition: p.tp, Kind: health.TimersNearLimit, Grace: time.Second,
-				Cause: fmt.Sprintf("delayed transactions and waiting sagas take more than half of the partition's %d MiB, "+
+				Cause: fmt.Sprintf("pending retries and waiting sagas take more than half of the partition's %d MiB, "+
 					"so new ones may soon be rejected or postponed", limit>>20),
 				Remedy: "\"txn list\" shows them; replace long waits with scheduled calls, which wait in the database",
 			})

@@ -9,7 +9,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// A pending transaction is a delayed transaction, or a saga that has to wait for a timer, an external call, a
+// A pending transaction is one with a start time, or a saga that has to wait for a timer, an external call, a
 // lock or the log. The engine writes the transaction's next visit to the storage topic as a Pending record, in
 // the same cut number as the transaction's last change, and writes a tombstone when the transaction ends. A
 // recovery from the database can therefore resume the transaction, whichever cut the database has reached. A

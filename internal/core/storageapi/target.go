@@ -120,7 +120,7 @@ type Batch struct {
 	Partition Partition
 	// Changes lists the changes. If an instance has several, the last one wins. An entry without a key
 	// does not change an instance. It carries either idempotency records or an rkcyv1.Pending record,
-	// which is the point from which a recovery resumes a delayed transaction or a running saga, or a scheduled call. An
+	// which is the point from which a recovery resumes a retry, a running saga, or a scheduled call. An
 	// Update has at most one Pending record per transaction, or per name of a scheduled call.
 	Changes []*rkcyv1.Change
 }

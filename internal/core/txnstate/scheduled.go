@@ -40,7 +40,7 @@ func Claim(s *rkcyv1.Scheduled) *rkcyv1.Step {
 	return &rkcyv1.Step{Concern: s.GetConcern(), Key: s.GetKey(), Command: CommandClaim}
 }
 
-// Unscheduled returns the first visit of an ordinary delayed transaction that makes the scheduled call of v.
+// Unscheduled returns the first visit of an ordinary transaction that makes the scheduled call of v when it is due.
 func Unscheduled(v *rkcyv1.Visit) *rkcyv1.Visit {
 	t := codec.Clone(v.GetTxn())
 	s := t.GetScheduled()

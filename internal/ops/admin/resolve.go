@@ -51,7 +51,7 @@ type resolution struct {
 	stored   storedEvidence
 	evidence []string
 	// forced is true if an operator has decided the outcome, which means that the transaction's last visit never
-	// ran. For a delayed transaction or a saga, that visit would have written a tombstone for the Pending record
+	// ran. For a pending transaction, that visit would have written a tombstone for the Pending record
 	// in the storage topic, from which a recovery resumes the transaction. The resolution must therefore send an
 	// End record, which makes a processor write the tombstone instead.
 	forced bool

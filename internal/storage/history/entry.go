@@ -70,7 +70,7 @@ const (
 // entry holds the attributes of a finished transaction that are available without a full decode.
 type entry struct {
 	id txn.ID
-	// dueMs is the start time of a delayed transaction, or 0.
+	// dueMs is the time for which the transaction was scheduled, or 0.
 	dueMs int64
 	ended time.Time
 	rank  logreader.Rank

@@ -67,7 +67,7 @@ AND pg_get_function_identity_arguments(oid) = CASE proname WHEN '` + insertedFun
 // unfinished lists the kinds of work that would be lost with the platform's tables.
 var unfinished = []struct{ rows, problem string }{
 	{pgtable.RejectedTable, `%d rows were rejected, so the tables lack their changes; see the application's "status" command`},
-	{pendingTable, `%d sagas or delayed transactions have not ended; let them end or cancel them, as listed by "txn list"`},
+	{pendingTable, `%d sagas or retries have not ended; let them end or cancel them, as listed by "txn list"`},
 	{scheduledTable, `%d scheduled calls have not ended; let them end or cancel them, as listed by "txn list"`},
 }
 

@@ -63,7 +63,7 @@ func queuePending(work *pgx.Batch, batches []storageapi.Batch) error {
 	return nil
 }
 
-// ReadPending returns the next visit of each pending transaction (a delayed transaction or an unfinished saga)
+// ReadPending returns the next visit of each pending transaction (a retry of accepted work, or an unfinished saga)
 // that is stored in a database, ordered by transaction ID.
 func ReadPending(ctx context.Context, t *Target) (pending []*rkcyv1.SuspendedVisit, err error) {
 	rows, err := t.pool.Query(ctx, selectPending)

@@ -31,7 +31,7 @@ type CallCheck struct {
 	blocked []string
 }
 
-// CheckCalls compares the program with the scheduled calls, delayed transactions and running sagas in the database.
+// CheckCalls compares the program with the scheduled calls, pending retries and running sagas in the database.
 func CheckCalls(ctx context.Context, t *Target) (out CallCheck, err error) {
 	diffs, lacking, err := diffSignatures(ctx, t.pool, t.cfg.Signatures)
 	if err != nil {

@@ -42,7 +42,7 @@ func (l *Losses) discard(pending []*rkcyv1.SuspendedVisit) {
 		return
 	}
 	l.Known = append(l.Known, fmt.Sprintf(
-		"delayed transactions and sagas in the database that will be neither finished nor compensated: %d", len(pending)))
+		"sagas and pending retries in the database that will be neither finished nor compensated: %d", len(pending)))
 	l.list(idsOf(pending))
 }
 
@@ -326,7 +326,7 @@ func (f *lossFinder) stateTopic(ctx context.Context, c *rkcyv1.ConcernConfig) {
 	f.count(unsent, "acknowledged changes of Concern %s that are only in the journal of a processor that has crashed "+
 		"(no replay saves them; start a processor first, and stop it in order)", c.GetName())
 	f.count(sagas, "running sagas in Concern %s that the database lacks", c.GetName())
-	f.count(timers, "delayed transactions in Concern %s that the database lacks", c.GetName())
+	f.count(timers, "pending retries in Concern %s that the database lacks", c.GetName())
 	f.count(waiting, "transactions that wait for a lock in Concern %s", c.GetName())
 }
 

@@ -52,7 +52,7 @@ type Config struct {
 	Targets map[string]*pg.Target
 	// Clone accepts a primary database that is bound to another platform or environment.
 	Clone bool
-	// DiscardPending drops the database's delayed transactions, scheduled calls and running sagas instead of resuming
+	// DiscardPending drops the database's pending retries, scheduled calls and running sagas instead of resuming
 	// them. Clone implies it.
 	DiscardPending bool
 	// AcceptLoss allows the deletion of an old log that has something which the database lacks. Until implies it.
@@ -91,7 +91,7 @@ type Plan struct {
 	Losses Losses
 	// NeedsConsent is true if the recovery requires Config.AcceptLoss.
 	NeedsConsent bool
-	// Resumed lists the IDs of the delayed transactions and running sagas that continue in the new log.
+	// Resumed lists the IDs of the pending retries and running sagas that continue in the new log.
 	Resumed []string
 	// Calls is the number of scheduled calls that are kept; see CallCount.
 	Calls int64

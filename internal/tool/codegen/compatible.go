@@ -166,7 +166,7 @@ func (r *evolution) commands(s protoreflect.ServiceDescriptor) {
 			r.message(m.Input(), next.Input())
 			r.message(m.Output(), next.Output())
 		case !now.retired[string(m.Name())]:
-			r.errorf(now.message, "the command %[1]s was removed, but delayed transactions may still use it. "+
+			r.errorf(now.message, "the command %[1]s was removed, but scheduled calls or sagas may still use it. "+
 				"Keep it until they have finished; then add the entry {retired: %[1]q} to option (rkcy.v1.commands)", m.Name())
 		}
 	}

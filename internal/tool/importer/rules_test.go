@@ -534,7 +534,7 @@ CREATE TABLE user_email (user_id integer, address text); CREATE TABLE rkcy_notes
 	const giveUp = "SET LOCAL rkcy.writer = 'on'; DELETE FROM "
 	for _, c := range []struct{ do, undo, refused string }{
 		{"INSERT INTO rkcy_rejected VALUES ('user', '7', 1, 0, '', 'no')", giveUp + "rkcy_rejected", "1 rows were rejected"},
-		{"INSERT INTO rkcy_pending VALUES (gen_random_uuid(), '')", giveUp + "rkcy_pending", "1 sagas or delayed transactions"},
+		{"INSERT INTO rkcy_pending VALUES (gen_random_uuid(), '')", giveUp + "rkcy_pending", "1 sagas or retries"},
 		{"CREATE VIEW answers AS SELECT * FROM rkcy_outcome", "DROP VIEW answers", "other objects depend"},
 		{"ALTER TABLE rkcy_rejected RENAME TO away", "ALTER TABLE away RENAME TO rkcy_rejected", "cannot read the platform's tables"},
 	} {

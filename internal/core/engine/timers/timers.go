@@ -28,7 +28,7 @@ type Room int
 
 // The rooms.
 const (
-	// Requested has the delayed transactions and the sagas of requests.
+	// Requested has the sagas of requests, and their transactions that wait for a start time.
 	Requested Room = iota
 	// Scheduled has the sagas that scheduled calls have started, including deliveries.
 	Scheduled
