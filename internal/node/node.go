@@ -141,7 +141,7 @@ func (n *Node) Run(ctx context.Context) error {
 		t.Bind(topology.LogOf(version.GetConfig()))
 	}
 	if n.guard.Target != nil {
-		if err := n.guard.Poll(ctx); err != nil {
+		if err := n.checkPrimary(ctx); err != nil {
 			return fmt.Errorf("start: %w", err)
 		}
 	}
@@ -165,6 +165,16 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	defer func() { _ = unobserve() }()
 	return n.serve(ctx, router, m)
+}
+
+// checkPrimary returns an error if the node must not start with its primary database.
+func (n *Node) checkPrimary(ctx context.Context) error {
+	if err := n.guard.Poll(ctx); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, n.cfg.StartTimeout)
+	defer cancel()
+	return n.guard.CheckNew(ctx, n.cfg.Platform.Primary().GetName())
 }
 
 // components tracks the goroutines of a node.

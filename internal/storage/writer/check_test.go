@@ -189,6 +189,35 @@ func TestRecoveredLogRefusesEmptyDatabase(t *testing.T) {
 	}
 }
 
+func TestNewDatabaseIsRefusedOnlyWhileAnotherIsWritten(t *testing.T) {
+	r := newRig(t, 1)
+	poll := func(target storageapi.Target) *writer.Guard {
+		g := &writer.Guard{Log: r.cfg, Published: r.config, Target: target}
+		if err := g.Poll(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		return g
+	}
+	first := memory(r)
+	own, other := poll(first), poll(memory(r))
+	if err := own.CheckNew(t.Context(), r.targetName); err != nil {
+		t.Errorf("a new platform: %v", err)
+	}
+	r.random(10)
+	_, stop := r.start(first, nil)
+	r.awaitOffsets()
+	if err := own.CheckNew(t.Context(), r.targetName); err != nil {
+		t.Errorf("a database that was bound after the poll: %v", err)
+	}
+	if err := other.CheckNew(t.Context(), r.targetName); txn.CodeOf(err) != errcode.FailedPrecondition {
+		t.Errorf("a second database: got %v, want FAILED_PRECONDITION", err)
+	}
+	stop()
+	if err := other.CheckNew(t.Context(), r.targetName); err != nil {
+		t.Errorf("the replacement of a lost database: %v", err)
+	}
+}
+
 func TestCheckCoversUnfinishedRetiredPartitions(t *testing.T) {
 	r := newRig(t, 1)
 	r.random(50)

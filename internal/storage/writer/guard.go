@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -15,7 +17,7 @@ import (
 )
 
 // Guard watches the position of the primary target on behalf of a process that serves from it. Any
-// goroutine may call Position and Outage; Poll and Run must not overlap.
+// goroutine may call Position and Outage; its other methods must not overlap.
 type Guard struct {
 	Log kafka.Config
 	// Published returns the current configuration of the platform.
@@ -65,6 +67,48 @@ func (g *Guard) Poll(ctx context.Context) error {
 	}
 	g.position.Store(&at)
 	return nil
+}
+
+// CheckNew is for a process that is starting, and has called Poll. It returns an error, with
+// errcode.FailedPrecondition, if the database is new although storage workers are running for the target of that name.
+// They must be writing to another database. The process was probably meant for a second platform, and would instead
+// serve the data of this one.
+func (g *Guard) CheckNew(ctx context.Context, target string) error {
+	if at := g.Position(); at == nil || at.Log != (storageapi.Log{}) {
+		return nil
+	}
+	admin, err := kafka.SharedAdmin(g.Log)
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
+	config := g.Published()
+	names := topology.NewNames(config)
+	group, cuts := names.TargetGroup(target), logrecord.TopicPartition{Topic: names.CutTopic()}
+	offsets, err := admin.GroupOffsets(ctx, group, []logrecord.TopicPartition{cuts})
+	if err != nil {
+		return kafka.Unavailable(err)
+	}
+	if offsets[cuts] < 0 { // the platform is new too
+		return nil
+	}
+	groups, err := admin.DescribeGroups(ctx, []string{group})
+	if err != nil {
+		return kafka.Unavailable(err)
+	}
+	if len(groups[group].Members) == 0 { // the database replaces a lost one, and will be filled from the log
+		return nil
+	}
+	// A worker binds its database before it commits an offset, and may have done both since Poll.
+	if err := g.Poll(ctx); err != nil {
+		return err
+	}
+	if g.failing.Load() || g.Position().Log != (storageapi.Log{}) {
+		return nil
+	}
+	return txn.Errorf(errcode.FailedPrecondition, "storage target %s is a new database, but platform %s in %s is running "+
+		"with another database; correct the address or, for a separate platform, the name; to replace a lost database, %s",
+		target, config.GetName(), config.GetEnvironment(), restoreRemedy)
 }
 
 // Run calls Poll once a second, until ctx ends or Poll finds proof that the process must stop.
