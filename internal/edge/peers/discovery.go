@@ -36,7 +36,8 @@ type discovery struct {
 }
 
 type backoff struct {
-	until time.Time
+	until  time.Time
+	warned bool
 	supervise.Backoff
 }
 
@@ -63,7 +64,13 @@ func (d *discovery) joinMissing(ctx context.Context, members []*rkcyv1.Member) {
 		}
 		pause := b.Next()
 		if err := d.cluster.Join([]string{addr}); err != nil {
-			d.logger.Debug("cannot join a node; retrying", "addr", addr, "pause", pause, "error", err)
+			level := slog.LevelDebug
+			// Members come and go, but a configured address may be a mistake, such as a node of another platform.
+			if !b.warned && slices.Contains(d.seeds, addr) {
+				level = slog.LevelWarn
+				b.warned = true
+			}
+			d.logger.Log(ctx, level, "cannot join a node; retrying", "addr", addr, "pause", pause, "error", err)
 		}
 		// Back off after a success too: the node may take a moment to appear in the cluster.
 		b.until = time.Now().Add(pause + rand.N(pause)) //nolint:gosec // jitter needs no secure randomness
