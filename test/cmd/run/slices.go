@@ -123,9 +123,9 @@ var testTools = []string{"test/cmd/...", "test/internal/...", "internal/testkit/
 
 // The tests of other packages that push and remainder leave to check.
 const (
-	browserTests = "^TestBrowser"                                                       // they run Chromium
-	consoleTests = "^Test(Console|ConsoleWithLogRouting|Shop|Exchange|ReadmeCommands)$" // they build and run the examples
-	projectTests = "^TestNew$"                                                          // it builds a new project
+	browserTests = "^TestBrowser"                                                                    // they run Chromium
+	consoleTests = "^Test(Console|ConsoleWithLogRouting|Shop|Exchange|ReadmeCommands|TwoPlatforms)$" // they build and run the examples
+	projectTests = "^TestNew$"                                                                       // it builds a new project
 
 	// frontEndTests install Vite, and build a project with it.
 	frontEndTests = "^TestFrontEndBuilds$"
