@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -43,11 +44,11 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// The limits for one trade. They include the storage worker and the history. A trade allocates 10,000 to 11,000 bytes,
+// The limits for one trade. They include the storage worker and the history. A trade allocates 9,600 to 10,400 bytes,
 // depending on how often the timing of the batches makes their buffers grow.
 const (
-	maxAllocations = 100
-	maxHeapBytes   = 12 << 10
+	maxAllocations = 80
+	maxHeapBytes   = 11 << 10
 	maxKafkaBytes  = 650
 )
 
@@ -61,7 +62,8 @@ const (
 	// characters is small, so that the rows written per trade, and their cost, hardly depend on the machine's speed.
 	characters = 200
 	callers    = 512
-	trades     = 20_000
+	rounds     = 3
+	trades     = 10_000 // in each round
 )
 
 // These environment variables make the test binary run the node.
@@ -288,17 +290,23 @@ func testTrade(ctx context.Context, t *testing.T, r *rig, allocations, heapBytes
 		}
 	}
 	trade(trades / 4) // buffers and tables grow
-	objectsBefore, bytesBefore := r.ask("")
+	// Uneven batches make buffers grow again, which adds up to a tenth. The cheapest round has the least of that.
 	producedBefore := r.produced.total.Load()
-	trade(trades)
-	objects, bytes := r.ask("")
+	var objects, bytes []int64
+	for range rounds {
+		objectsBefore, bytesBefore := r.ask("")
+		trade(trades)
+		objectsAfter, bytesAfter := r.ask("")
+		objects = append(objects, objectsAfter-objectsBefore)
+		bytes = append(bytes, bytesAfter-bytesBefore)
+	}
 	for _, c := range []struct {
 		what         string
 		total, limit int64
 	}{
-		{"allocations", objects - objectsBefore, allocations},
-		{"allocated bytes", bytes - bytesBefore, heapBytes},
-		{"bytes written to Kafka", r.produced.total.Load() - producedBefore, maxKafkaBytes},
+		{"allocations", slices.Min(objects), allocations},
+		{"allocated bytes", slices.Min(bytes), heapBytes},
+		{"bytes written to Kafka", (r.produced.total.Load() - producedBefore) / rounds, maxKafkaBytes},
 	} {
 		t.Logf("%s per trade: %d", c.what, c.total/trades)
 		if c.total <= 0 || c.total/trades > c.limit {
