@@ -104,6 +104,14 @@ portal-screenshots: ## save pictures of the portal in build/portal, and update t
 	$(GO) test -C test ./inprocess -run 'TestBrowser(Overview|Pages|Roles)' -count=1 -screenshots $(CURDIR)/build/portal
 	cp build/portal/overview.png build/portal/transaction.png docs/portal
 
+.PHONY: docs
+docs: ## build the documentation site in build/site; fails on a broken link, or a page that the navigation lacks
+	cd tools/site && npm ci --no-audit --no-fund && npx vitepress build
+
+.PHONY: docs-preview
+docs-preview: docs ## build the documentation site, and serve it
+	cd tools/site && npx vitepress preview
+
 .PHONY: generate
 generate: ## generate code from the .proto files
 	$(GO) run ./internal/tool/protogen all
