@@ -45,7 +45,7 @@ func newCompose() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "compose [--server N] COMMAND [ARGUMENT...]",
 		Short: "Run a command of Docker Compose on a project's server",
-		Long: `Run "docker compose" on a server in deploy.yaml, with the variables that compose.yaml needs.
+		Long: `Run Docker Compose on a server in deploy.yaml, with the variables that compose.yaml needs.
 The service "cli" runs a command of the project's own program.`,
 		Example: "  go tool rkcy compose logs --follow app\n  go tool rkcy compose run --rm cli status --deep\n" +
 			"  go tool rkcy compose --server 2 ps",
