@@ -265,6 +265,12 @@ func TestBrowserKeyboard(t *testing.T) {
 	}
 	p.press(kb.Escape)
 	p.await("Esc goes back, and the row is still chosen", "location.hash.endsWith('committed') && document.querySelector('.chosen')")
+	// A busy browser delivers the second key before it reports the new address.
+	eval[string](p, `for (const key of ['Enter', 'Escape']) {
+		document.body.dispatchEvent(new KeyboardEvent('keydown', {key, bubbles: true}));
+	} ''`)
+	p.await("a key reaches the page that the one before has opened",
+		"location.hash.endsWith('committed') && document.querySelector('.chosen')")
 	for key, page := range map[string]string{
 		"i": "instances", "c": "cluster", "o": "overview", "f": "flows", "e": "dead-letters", "p": "platform",
 		"m": "messages", "t": "transactions",

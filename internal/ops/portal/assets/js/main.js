@@ -41,7 +41,14 @@ function route() {
   return { name: parts[0], parts: parts.slice(1), query: Object.fromEntries(new URLSearchParams(query)) };
 }
 
+// shown is the address of the page on the screen. It lags behind location.hash until the browser fires hashchange.
+let shown;
+function follow() {
+  if (main?.isConnected && shown !== location.hash) show();
+}
+
 function show() {
+  shown = location.hash;
   closeDialog();
   leave();
   const r = route();
@@ -140,6 +147,7 @@ const shortcuts = {
 
 function key(e) {
   if (e.ctrlKey || e.metaKey || e.altKey || !session.portal || !main) return;
+  follow(); // a busy browser delivers keys before hashchange, and this one is meant for the new page
   const typing = e.target.matches?.('input, textarea, select');
   if (e.key === 'Escape') {
     if (isOpen()) return; // the dialog closes itself
@@ -168,7 +176,7 @@ function start() {
 }
 
 setInterval(() => document.querySelectorAll('[data-ago]').forEach((el) => put(el, ago(el.dataset.ago))), 5000);
-addEventListener('hashchange', () => { if (main?.isConnected) show(); });
+addEventListener('hashchange', follow);
 addEventListener('keydown', key);
 addEventListener('signin', () => { if (main?.isConnected) { setToken(''); signIn('Your key or token is no longer valid.'); } });
 
