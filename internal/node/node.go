@@ -141,7 +141,11 @@ func (n *Node) Run(ctx context.Context) error {
 		t.Bind(topology.LogOf(version.GetConfig()))
 	}
 	if n.guard.Target != nil {
-		if err := n.checkPrimary(ctx); err != nil {
+		err := n.checkPrimary(ctx)
+		if ctx.Err() != nil {
+			return nil
+		}
+		if err != nil {
 			return fmt.Errorf("start: %w", err)
 		}
 	}
@@ -172,9 +176,10 @@ func (n *Node) checkPrimary(ctx context.Context) error {
 	if err := n.guard.Poll(ctx); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, n.cfg.StartTimeout)
+	session := max(n.cfg.SessionTimeout, n.cfg.workLog().MinSession)
+	ctx, cancel := context.WithTimeout(ctx, n.cfg.StartTimeout+session)
 	defer cancel()
-	return n.guard.CheckNew(ctx, n.cfg.Platform.Primary().GetName())
+	return n.guard.CheckNew(ctx, n.cfg.Platform.Primary().GetName(), session)
 }
 
 // components tracks the goroutines of a node.

@@ -200,20 +200,28 @@ func TestNewDatabaseIsRefusedOnlyWhileAnotherIsWritten(t *testing.T) {
 	}
 	first := memory(r)
 	own, other := poll(first), poll(memory(r))
-	if err := own.CheckNew(t.Context(), r.targetName); err != nil {
+	if err := own.CheckNew(t.Context(), r.targetName, 0); err != nil {
 		t.Errorf("a new platform: %v", err)
 	}
 	r.random(10)
 	_, stop := r.start(first, nil)
 	r.awaitOffsets()
-	if err := own.CheckNew(t.Context(), r.targetName); err != nil {
+	if err := own.CheckNew(t.Context(), r.targetName, 0); err != nil {
 		t.Errorf("a database that was bound after the poll: %v", err)
 	}
-	if err := other.CheckNew(t.Context(), r.targetName); txn.CodeOf(err) != errcode.FailedPrecondition {
+	if err := other.CheckNew(t.Context(), r.targetName, 0); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Errorf("a second database: got %v, want FAILED_PRECONDITION", err)
 	}
+	// The worker leaves its group during the check, as a killed one does when its session expires.
+	checked := make(chan error, 1)
+	go func() { checked <- other.CheckNew(t.Context(), r.targetName, time.Minute) }()
+	select {
+	case err := <-checked:
+		t.Fatalf("the check did not wait for the worker: %v", err)
+	case <-time.After(300 * time.Millisecond):
+	}
 	stop()
-	if err := other.CheckNew(t.Context(), r.targetName); err != nil {
+	if err := <-checked; err != nil {
 		t.Errorf("the replacement of a lost database: %v", err)
 	}
 }

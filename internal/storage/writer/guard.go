@@ -73,7 +73,28 @@ func (g *Guard) Poll(ctx context.Context) error {
 // errcode.FailedPrecondition, if the database is new although storage workers are running for the target of that name.
 // They must be writing to another database. The process was probably meant for a second platform, and would instead
 // serve the data of this one.
-func (g *Guard) CheckNew(ctx context.Context, target string) error {
+//
+// For a while, the replacement of a lost database looks the same: killed workers stay in their group until their
+// sessions expire, and a new worker joins it before it binds the database. So CheckNew refuses only after that wait.
+func (g *Guard) CheckNew(ctx context.Context, target string, wait time.Duration) error {
+	for until := time.Now().Add(wait); ; {
+		err := g.checkNew(ctx, target)
+		if !errors.Is(err, errOtherDatabase) {
+			return err
+		}
+		if time.Now().After(until) || supervise.Sleep(ctx, positionInterval) != nil {
+			config := g.Published()
+			return txn.Errorf(errcode.FailedPrecondition, "storage target %s is a new database, but platform %s in %s is running "+
+				"with another database; correct the address or, for a separate platform, the name; to replace a lost database, %s",
+				target, config.GetName(), config.GetEnvironment(), restoreRemedy)
+		}
+	}
+}
+
+var errOtherDatabase = errors.New("the storage workers have not bound this database")
+
+// checkNew makes one attempt for CheckNew.
+func (g *Guard) checkNew(ctx context.Context, target string) error {
 	if at := g.Position(); at == nil || at.Log != (storageapi.Log{}) {
 		return nil
 	}
@@ -82,8 +103,7 @@ func (g *Guard) CheckNew(ctx context.Context, target string) error {
 		return err
 	}
 	defer admin.Close()
-	config := g.Published()
-	names := topology.NewNames(config)
+	names := topology.NewNames(g.Published())
 	group, cuts := names.TargetGroup(target), logrecord.TopicPartition{Topic: names.CutTopic()}
 	offsets, err := admin.GroupOffsets(ctx, group, []logrecord.TopicPartition{cuts})
 	if err != nil {
@@ -106,9 +126,7 @@ func (g *Guard) CheckNew(ctx context.Context, target string) error {
 	if g.failing.Load() || g.Position().Log != (storageapi.Log{}) {
 		return nil
 	}
-	return txn.Errorf(errcode.FailedPrecondition, "storage target %s is a new database, but platform %s in %s is running "+
-		"with another database; correct the address or, for a separate platform, the name; to replace a lost database, %s",
-		target, config.GetName(), config.GetEnvironment(), restoreRemedy)
+	return errOtherDatabase
 }
 
 // Run calls Poll once a second, until ctx ends or Poll finds proof that the process must stop.
