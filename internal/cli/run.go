@@ -410,7 +410,10 @@ func serve(ctx context.Context, s serveConfig) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	done := make(chan error, 1)
-	go func() { done <- n.Run(ctx) }()
+	go func() {
+		done <- n.Run(ctx)
+		stop() // a node that has failed must not be waited for, or announced
+	}()
 	select {
 	case err := <-done:
 		return err
