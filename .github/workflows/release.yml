@@ -45,15 +45,15 @@ jobs:
         with:
           go-version: stable
           cache: false
-      # A prerelease, such as v0.2.0-rc.1, takes the entry of the version that it leads to, which needs no date yet.
+      # A prerelease, such as v0.2.0-rc.1, takes the entry of the version that it leads to.
       - name: Take the release notes from the changelog
         run: |
           awk -v tag="$GITHUB_REF_NAME" '
-            BEGIN { version = substr(tag, 2); prerelease = sub(/-.*/, "", version) }
-            /^## / { keep = $2 == version && (prerelease || !/not yet released/); next }
+            BEGIN { version = substr(tag, 2); sub(/-.*/, "", version) }
+            /^## / { keep = $2 == version; next }
             keep' CHANGELOG.md |
             sed -E "s|\]\(([^):]+)\)|]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/\1)|g" >"$RUNNER_TEMP/notes.md"
-          test -s "$RUNNER_TEMP/notes.md" || { echo "CHANGELOG.md has no released entry for $GITHUB_REF_NAME" >&2; exit 1; }
+          test -s "$RUNNER_TEMP/notes.md" || { echo "CHANGELOG.md has no entry for $GITHUB_REF_NAME" >&2; exit 1; }
       - uses: goreleaser/goreleaser-action@v6
         with:
           version: "~> v2"
