@@ -218,21 +218,24 @@ func TestGuaranteeTestsExist(t *testing.T) {
 	}
 }
 
-// Each sed command in docs/guarantees.md still changes its source file.
+// Each perl command in docs/guarantees.md still changes its source file.
 func TestDocumentedMutationsStillApply(t *testing.T) {
 	n := 0
 	for _, f := range Fences(t, filepath.Join("docs", "guarantees.md")) {
 		for _, line := range f.Text {
-			part := regexp.MustCompile(`^sed -i '([^']+)' ([a-z_./]+) +# `).FindStringSubmatch(line)
+			if strings.HasPrefix(line, "# ") {
+				continue
+			}
+			part := regexp.MustCompile(`^perl -pi -e '([^']+)' ([a-z_./]+)$`).FindStringSubmatch(line)
 			if part == nil {
-				t.Errorf("%v: %q is not a sed command with a comment", f, line)
+				t.Errorf("%v: %q is neither a perl command nor a comment", f, line)
 				continue
 			}
 			raw, err := os.ReadFile(filepath.Join(root, part[2]))
 			if err != nil {
 				t.Fatal(err)
 			}
-			cmd := exec.Command("sed", part[1])
+			cmd := exec.Command("perl", "-pe", part[1])
 			cmd.Stdin = bytes.NewReader(raw)
 			if out, err := cmd.CombinedOutput(); err != nil || bytes.Equal(out, raw) {
 				t.Errorf("%s: changes nothing, %v", line, err)
