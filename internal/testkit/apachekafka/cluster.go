@@ -53,6 +53,9 @@ type Config struct {
 	Optimize bool
 	// Properties overrides broker settings.
 	Properties map[string]string
+	// Advertise, if not nil, maps the address on which a broker listens to the one that it gives to clients and to the
+	// other brokers, such as that of a proxy. It is called concurrently. It excludes Secure and Growable.
+	Advertise func(addr string) (string, error)
 	// TopicRules, if not empty, names a file that restricts the settings of new and altered topics. A line is either
 	// "SETTING MIN MAX", or "SETTING" to forbid it. The brokers read the file for each request.
 	TopicRules string
@@ -121,6 +124,9 @@ func (c Config) Validate() error {
 	}
 	if c.Growable && c.Brokers > 1 {
 		errs = append(errs, fmt.Errorf("a growable cluster starts with one broker, not %d", c.Brokers))
+	}
+	if c.Advertise != nil && (c.Secure != nil || c.Growable) {
+		errs = append(errs, errors.New("a secure or growable cluster cannot advertise other addresses"))
 	}
 	if c.HeapMB < 128 {
 		errs = append(errs, fmt.Errorf("a heap of %d MiB is too small; a broker needs at least 128", c.HeapMB))
@@ -243,6 +249,13 @@ func (k *Cluster) start(ctx context.Context, java, classpath string) error {
 				}
 			}
 			properties := n.properties(strings.Join(voters, ","), k.cfg.Brokers, more)
+			if k.cfg.Advertise != nil {
+				addr, err := k.cfg.Advertise(n.addr)
+				if err != nil {
+					return err
+				}
+				properties["advertised.listeners"] = "BROKER://" + addr
+			}
 			if k.cfg.Growable {
 				k.joinDynamicQuorum(n, properties)
 			}

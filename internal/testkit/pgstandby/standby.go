@@ -22,7 +22,12 @@ type Server struct{ *devpostgres.Server }
 
 // Start starts a standby of primary, and restarts primary in the process. Every later commit waits for the standby, so
 // Promote loses no data. Both servers have the same users and passwords.
-func Start(ctx context.Context, primary *devpostgres.Server) (_ *Server, err error) {
+func Start(ctx context.Context, primary *devpostgres.Server) (*Server, error) {
+	return StartVia(ctx, primary, primary.Addr())
+}
+
+// StartVia is like Start, but the standby reaches the primary at addr, such as through a proxy.
+func StartVia(ctx context.Context, primary *devpostgres.Server, addr string) (_ *Server, err error) {
 	cfg := primary.Config()
 	dir := cfg.DataDir + "-standby"
 	defer func() {
@@ -37,6 +42,7 @@ func Start(ctx context.Context, primary *devpostgres.Server) (_ *Server, err err
 	if err != nil {
 		return nil, err
 	}
+	source.Host = addr
 	password, _ := source.User.Password()
 	cfg.DataDir, cfg.Addr = dir, "127.0.0.1:0"
 	cfg.Settings = map[string]string{

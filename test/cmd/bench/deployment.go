@@ -120,14 +120,18 @@ func (r *runner) newDeployment(ctx context.Context, system, dsn string, cfg node
 	return d, nil
 }
 
-// resize starts servers, or stops the newest ones, until there are n.
+// resize starts servers, or stops the newest ones, until n of them have clients.
 func (d *deployment) resize(n int) error {
-	for len(d.servers) > n {
+	total := n
+	if n > 0 && d.system == sysPlatform && d.inZones() {
+		total++ // the standby that we recommend; a baseline's would be idle
+	}
+	for len(d.servers) > total {
 		if err := d.remove(len(d.servers) - 1).stop(); err != nil {
 			return err
 		}
 	}
-	for len(d.servers) < n {
+	for len(d.servers) < total {
 		s, err := d.start(d.cfg)
 		if err != nil {
 			return err
@@ -138,7 +142,7 @@ func (d *deployment) resize(n int) error {
 		c.Close()
 	}
 	d.conns = nil
-	for _, addrs := range d.clientAddrs() {
+	for _, addrs := range d.clientAddrs(n) {
 		c, err := edgeclient.New(edgeclient.Config{Addrs: addrs})
 		if err != nil {
 			return err
@@ -158,11 +162,12 @@ func (d *deployment) start(cfg nodeConfig) (_ *server, err error) {
 // divide the callers about evenly.
 const roamingClients = 16
 
-// clientAddrs returns the addresses of each client. Normally there is one client for each server, with only its address.
-// If it could choose, the share of the requests that reach their processor through another edge would be luck.
-func (d *deployment) clientAddrs() [][]string {
+// clientAddrs returns the addresses of each client of the first n servers. Normally there is one client for each,
+// with only its address. If it could choose, the share of the requests that reach their processor through another edge
+// would be luck.
+func (d *deployment) clientAddrs(n int) [][]string {
 	var addrs []string
-	for _, s := range d.servers {
+	for _, s := range d.servers[:n] {
 		addrs = append(addrs, s.GRPC)
 	}
 	if d.roaming && len(addrs) > 0 {

@@ -90,7 +90,7 @@ func runGameDay(ctx context.Context, args []string) error {
 
 // gameDay starts the brokers and the platform, and plays the day. It has a result if the audit has run.
 func (r *runner) gameDay(ctx context.Context, o gameDayOptions) (_ *gameDayResult, err error) {
-	r.at, err = startKafka(ctx, 3, apachekafka.RecommendedTiming(), r.dir, r.logger)
+	r.at, err = startKafka(ctx, apachekafka.Config{Brokers: 3, Properties: apachekafka.RecommendedTiming()}, r.dir, r.logger)
 	if err != nil {
 		return nil, err
 	}

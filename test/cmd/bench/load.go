@@ -26,6 +26,8 @@ type measured struct {
 	Max     time.Duration `json:"max_ns"`
 
 	all int // number of operations, including those that ended before or after the measurement
+	// took holds the response times of an open-loop load, in the order of its calls.
+	took []time.Duration
 }
 
 // timed records when an operation ended, and how long it took.
@@ -167,13 +169,20 @@ const maxOutstanding = 2048
 // openLoad calls op at a fixed rate per second for the duration d, while fewer than outstanding calls are unanswered. A response
 // time counts from when the call was due, so it includes any delay in starting the call.
 func openLoad(ctx context.Context, rate, outstanding int, seed uint64, d time.Duration, op operation) (measured, error) {
+	timer, err := newPreciseTimer() // a late start would count as part of the response time
+	if err != nil {
+		return measured{}, err
+	}
+	defer timer.close()
 	calls, ctx := errgroup.WithContext(ctx)
 	calls.SetLimit(outstanding)
 	interval, began := time.Second/time.Duration(rate), time.Now()
 	took := make([]time.Duration, d/interval)
 	for i := 0; i < len(took) && ctx.Err() == nil; i++ {
 		due := began.Add(time.Duration(i) * interval)
-		time.Sleep(time.Until(due))
+		if err := timer.sleepUntil(due); err != nil {
+			return measured{}, errors.Join(err, calls.Wait())
+		}
 		calls.Go(func() error {
 			err := op(ctx, i, rand.New(rand.NewPCG(seed, uint64(i)))) //nolint:gosec // a fixed seed makes the run reproducible
 			took[i] = time.Since(due)
@@ -183,5 +192,7 @@ func openLoad(ctx context.Context, rate, outstanding int, seed uint64, d time.Du
 	if err := calls.Wait(); err != nil {
 		return measured{}, err
 	}
-	return summary(took, time.Since(began))
+	m, err := summary(slices.Clone(took), time.Since(began))
+	m.took = took
+	return m, err
 }

@@ -46,6 +46,8 @@ func command(ctx context.Context, args []string) error {
 			return runChild(ctx, args[1:], runService)
 		case "broker":
 			return runChild(ctx, args[1:], runBroker)
+		case "proxy":
+			return runChild(ctx, args[1:], runProxy)
 		}
 	}
 	heap.Tune(0)

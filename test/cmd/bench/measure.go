@@ -69,7 +69,10 @@ type counters struct {
 }
 
 func (d *deployment) readCounters(ctx context.Context) (c counters, err error) {
-	c.callers, c.database = ownCPU(), cpuOfFamily(d.pgPID)
+	c.callers = ownCPU()
+	for _, pid := range d.pgPIDs {
+		c.database += cpuOfFamily(pid)
+	}
 	if d.system == sysPlatform { // the idle broker is no part of a baseline
 		for _, pid := range d.at.pids {
 			c.broker += cpuOf(pid)

@@ -51,6 +51,7 @@ type paths struct {
 
 // The workloads.
 const (
+	wlZones      = "zones"
 	wlTrades     = "trades"
 	wlHTTP       = "http"
 	wlReads      = "reads"
@@ -63,7 +64,7 @@ const (
 )
 
 func knownWorkloads() []string {
-	return []string{wlTrades, wlHTTP, wlReads, wlTPCC, wlSale, wlOverload, wlColocation, wlBytes, wlFailover}
+	return []string{wlZones, wlTrades, wlHTTP, wlReads, wlTPCC, wlSale, wlOverload, wlColocation, wlBytes, wlFailover}
 }
 
 const (

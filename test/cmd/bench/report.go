@@ -41,6 +41,7 @@ func (r *result) tables() string {
 	}
 	return conditions +
 		table(r.rateRows(), "per second", sysPlatform, sysPlain, "ratio", sysBatched, "ratio") +
+		table(r.latencyRows(), "median / 99th percentile, ms", sysPlatform, sysPlain) +
 		table(r.costRows(), "workload", "system", "median, ms", "99th percentile, ms", "CPU µs: server", "broker", "PostgreSQL", "all") +
 		table(r.readRows(), "reads", sysPlatform, sysPlain, "ratio") +
 		table(r.saleRows(), "sale", "seconds until answered", "unanswered, worst round") +
@@ -65,7 +66,7 @@ func systems() []string { return []string{sysPlatform, sysPlain, sysBatched} }
 
 // compared returns the workloads whose rates are compared, if the run has measured them.
 func (r *result) compared() []string {
-	all := []string{hotTrades, uniformTrades, unlistedTrades, singleTrades, newOrders}
+	all := []string{zonesHotTrades, zonesUniformTrades, hotTrades, uniformTrades, unlistedTrades, singleTrades, newOrders}
 	return slices.DeleteFunc(all, func(w string) bool { return len(r.rates(sysPlatform, w)) == 0 })
 }
 
@@ -134,9 +135,29 @@ func (r *result) readRows() (rows [][]string) {
 	return rows
 }
 
+// latencyRows compares the response times of the reads and of the writes under the ordinary loads.
+func (r *result) latencyRows() (rows [][]string) {
+	for _, load := range []string{zonesOrdinaryLoad, zonesLocalPrimary, ordinaryLoad} {
+		for _, w := range []string{load + readsOf, load + writesOf} {
+			times := func(system string) string {
+				p50 := r.rounds(system, w, func(c cell) float64 { return ms(c.P50) })
+				p99 := r.rounds(system, w, func(c cell) float64 { return ms(c.P99) })
+				return choose(len(p50) == 0, "", number(median(p50))+" / "+number(median(p99)))
+			}
+			if ours, theirs := times(sysPlatform), times(sysPlain); ours != "" || theirs != "" {
+				rows = append(rows, []string{w, ours, theirs})
+			}
+		}
+	}
+	return rows
+}
+
 // costRows shows the response times, and the CPU time per request.
 func (r *result) costRows() (rows [][]string) {
-	for _, w := range []string{ordinaryLoad, uniformTrades, singleReads, loneSeatMaps, crowdedSeatMaps, mixedReads} {
+	for _, w := range []string{
+		zonesOrdinaryLoad, zonesSteadyTrades(100), zonesSteadyTrades(1000), zonesUniformTrades, zonesHotTrades,
+		ordinaryLoad, uniformTrades, singleReads, loneSeatMaps, crowdedSeatMaps, mixedReads,
+	} {
 		label := w
 		for _, system := range systems() {
 			if len(r.rates(system, w)) == 0 {
@@ -179,7 +200,7 @@ func (r *result) saleRows() (rows [][]string) {
 
 // chart draws a bar for each system and workload, all to the same scale.
 func (r *result) chart() []byte {
-	const margin, top, barLeft, barWidth, bar, group = 22, 88, 250, 420, 16, 66
+	const margin, top, barLeft, barWidth, bar, group = 22, 88, 270, 400, 16, 66
 	workloads := r.compared()
 	height := top + group*len(workloads) + 48
 	s := newSVG(760, height)
@@ -208,7 +229,8 @@ func (r *result) chart() []byte {
 	s.text(margin, float64(height-36), 14, colorDim, "", fmt.Sprintf(
 		"Trades among %s rows, counted until the database has them. Callers and servers share %d cores.",
 		number(float64(r.Options.Rows)), r.CPUs))
-	s.text(margin, float64(height-16), 14, colorDim, "", "PostgreSQL syncs its disk before it answers. The single Kafka broker does not.")
+	s.text(margin, float64(height-16), 14, colorDim, "",
+		"Between zones, both sides wait for their replicas. PostgreSQL also syncs its disk; Kafka does not.")
 	return s.finish()
 }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,9 +23,11 @@ type runner struct {
 	dir    string
 	logger *slog.Logger
 	pg     *devpostgres.Server
-	pgPID  int
+	pgPIDs []int // of the primary, and of its standby if it has one
 	result *result
 	at     *broker // the brokers that new deployments use
+	// remotePG is the address at which a server in another zone reaches pg. It is empty on one machine.
+	remotePG string
 }
 
 // profileLoad starts a CPU profile of this process, the load generator, if one was requested. stop
@@ -87,12 +90,12 @@ func withRunner(ctx context.Context, o options, f func(*runner) error) (err erro
 	if err != nil {
 		return err
 	}
-	r.pg, err = startPostgres(ctx, r.dir, r.logger)
+	r.pg, err = startPostgres(ctx, r.dir, "on", r.logger)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, r.pg.Stop()) }()
-	r.pgPID, err = postgresPID(r.dir)
+	r.pgPIDs, err = postgresPIDs(r.pg)
 	if err != nil {
 		return err
 	}
@@ -123,7 +126,7 @@ func syncTime(dir string) (_ time.Duration, err error) {
 // progress adds a cell to the result and prints it to standard error.
 func (r *runner) progress(c cell) {
 	r.result.Cells = append(r.result.Cells, c)
-	logf("%-28s %-12s %6.0f/s, answered %6.0f/s, p50 %6.1f ms, p99 %6.1f ms, CPU %.0f µs",
+	logf("%-34s %-12s %6.0f/s, answered %6.0f/s, p50 %6.1f ms, p99 %6.1f ms, CPU %.0f µs",
 		c.Workload, c.System, c.StoredRate, c.Rate, ms(c.P50), ms(c.P99), c.CPU.servers())
 }
 
@@ -132,19 +135,20 @@ func logf(format string, args ...any) {
 	_, _ = fmt.Fprintln(os.Stderr, time.Now().Format(time.TimeOnly), fmt.Sprintf(format, args...))
 }
 
+// database creates a database, and returns the DSN that servers use.
 func (r *runner) database(ctx context.Context, name string) (string, error) {
 	name = strings.ReplaceAll(name, "-", "_")
 	if err := r.pg.CreateDatabase(ctx, name); err != nil {
 		return "", err
 	}
-	return r.pg.DSNFor(name), nil
+	return strings.Replace(r.pg.DSNFor(name), r.pg.Addr(), cmp.Or(r.remotePG, r.pg.Addr()), 1), nil
 }
 
 // runWorkloads runs the selected workloads. One that fails does not stop the others.
 func (r *runner) runWorkloads(ctx context.Context) (failed error) {
 	workloads := map[string]func(context.Context) error{
-		wlTrades: r.trades, wlHTTP: r.ordinary, wlReads: r.reads, wlTPCC: r.tpcc, wlSale: r.sale, wlOverload: r.overload,
-		wlColocation: r.colocation, wlBytes: r.bytes, wlFailover: r.failover,
+		wlZones: r.zones, wlTrades: r.trades, wlHTTP: r.ordinary, wlReads: r.reads, wlTPCC: r.tpcc, wlSale: r.sale,
+		wlOverload: r.overload, wlColocation: r.colocation, wlBytes: r.bytes, wlFailover: r.failover,
 	}
 	if err := r.warmBrokerWithTrades(ctx); err != nil {
 		return err
@@ -173,7 +177,11 @@ func (r *runner) warmBrokerWithTrades(ctx context.Context) (err error) {
 		return err
 	}
 	defer d.close(&err)
-	return d.warm(ctx, r.o.BrokerWarm, trade(pair, r.o.fewRows()))
+	duration := r.o.BrokerWarm
+	if r.inZones() { // three compilers share the cores
+		duration *= 2
+	}
+	return d.warm(ctx, duration, trade(pair, r.o.fewRows()))
 }
 
 // profile handles a child's CPU and memory profiles, if they were requested. It is called at the

@@ -19,7 +19,8 @@ import (
 func (r *runner) failover(ctx context.Context) (err error) {
 	if r.at.kind == brokerKafka {
 		r = new(*r) // the other workloads keep their broker
-		r.at, err = startKafka(ctx, 3, apachekafka.DefaultTiming(), filepath.Join(r.dir, wlFailover), r.logger)
+		cluster := apachekafka.Config{Brokers: 3, Properties: apachekafka.DefaultTiming()}
+		r.at, err = startKafka(ctx, cluster, filepath.Join(r.dir, wlFailover), r.logger)
 		if err != nil {
 			return err
 		}

@@ -18,6 +18,9 @@ const (
 	// ordinaryRate is the requests per second of the ordinary load. Half of them are trades, and half are reads.
 	ordinaryRate = 300
 	ordinaryLoad = "HTTP, 300 requests per second"
+	// These suffixes name the cells that hold only the response times of one half of an ordinary load.
+	readsOf  = ": reads"
+	writesOf = ": writes"
 )
 
 // ordinary measures a load that most applications have: HTTP and JSON, at a rate that either system handles easily.
@@ -26,17 +29,7 @@ func (r *runner) ordinary(ctx context.Context) error {
 	n := r.o.fewRows()
 	return r.withService(ctx, wlHTTP, n, func(ours, theirs *deployment) error {
 		for range r.o.Rounds {
-			if err := ours.resize(1); err != nil {
-				return err
-			}
-			if err := ours.preloaded(ctx, n); err != nil {
-				return err
-			}
-			// At this rate, the queries of an idle node would be a visible part of the baseline's CPU time.
-			if err := errors.Join(ours.ordinaryRound(ctx, n), ours.resize(0)); err != nil {
-				return err
-			}
-			if err := theirs.ordinaryRound(ctx, n); err != nil {
+			if err := ordinaryRounds(ctx, ordinaryLoad, n, ours, theirs); err != nil {
 				return err
 			}
 		}
@@ -44,7 +37,22 @@ func (r *runner) ordinary(ctx context.Context) error {
 	})
 }
 
-func (d *deployment) ordinaryRound(ctx context.Context, n int) error {
+// ordinaryRounds measures one round on each system, and leaves ours stopped.
+func ordinaryRounds(ctx context.Context, workload string, n int, ours, theirs *deployment) error {
+	if err := ours.resize(1); err != nil {
+		return err
+	}
+	if err := ours.preloaded(ctx, n); err != nil {
+		return err
+	}
+	// At this rate, the queries of an idle node would be a visible part of the baseline's CPU time.
+	if err := errors.Join(ours.ordinaryRound(ctx, workload, n), ours.checkNoFailover(), ours.resize(0)); err != nil {
+		return err
+	}
+	return theirs.ordinaryRound(ctx, workload, n)
+}
+
+func (d *deployment) ordinaryRound(ctx context.Context, workload string, n int) error {
 	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: maxOutstanding}, Timeout: 30 * time.Second}
 	defer client.CloseIdleConnections()
 	op := func(ctx context.Context, i int, rnd *rand.Rand) error {
@@ -60,10 +68,24 @@ func (d *deployment) ordinaryRound(ctx context.Context, n int) error {
 	if err := d.audit(ctx); err != nil {
 		return err
 	}
-	_, err := d.measure(ctx, ordinaryLoad, func() (measured, error) {
+	both, err := d.measure(ctx, workload, func() (measured, error) {
 		return openLoad(ctx, ordinaryRate, maxOutstanding, d.o.Seed, 2*d.o.brief(), op)
 	})
-	return err
+	if err != nil {
+		return err
+	}
+	for first, kind := range []string{readsOf, writesOf} { // op alternates between them
+		var took []time.Duration
+		for i := first; i < len(both.took); i += 2 {
+			took = append(took, both.took[i])
+		}
+		m, err := summary(took, time.Duration(both.Seconds*float64(time.Second)))
+		if err != nil {
+			return err
+		}
+		d.result.Cells = append(d.result.Cells, cell{System: d.system, Workload: workload + kind, measured: m})
+	}
+	return nil
 }
 
 func (d *deployment) readOverHTTP(ctx context.Context, client *http.Client, character int) error {

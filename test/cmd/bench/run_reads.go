@@ -140,7 +140,7 @@ func (o options) readRound() time.Duration { return max(o.Duration/10, time.Seco
 
 // tunePool gives the baseline the pool with which it serves the mixed load best.
 func (a *audience) tunePool(ctx context.Context) (err error) {
-	a.cfg.Connections, err = a.tune(wlReads, "connections", poolSizes(), func(n int) (float64, error) {
+	a.cfg.Connections, err = a.tune(wlReads, "connections", a.poolSizes(), func(n int) (float64, error) {
 		if err := errors.Join(a.settle(ctx), a.restartService(0, n)); err != nil {
 			return 0, err
 		}

@@ -45,7 +45,7 @@ func bursts() []burst {
 		{name: "warm", title: "Rocketcycle"},
 		{name: "restart", title: "just restarted", restart: true},
 		{name: "keyed", title: "two active processors, with a partition key", active: 2, byEvent: true},
-		{name: "two", title: "two active processors, without one", active: 2},
+		{name: "two", title: "two active processors, without one (refused by default)", active: 2},
 	}
 }
 
@@ -77,7 +77,7 @@ func (r *runner) sale(ctx context.Context) error {
 		if b.baseline == nil {
 			continue
 		}
-		best, err := r.tune("sale, "+b.name, "connections", poolSizes(), func(n int) (float64, error) {
+		best, err := r.tune("sale, "+b.name, "connections", r.poolSizes(), func(n int) (float64, error) {
 			b.connections = n
 			c, err := r.runBurst(ctx, fmt.Sprintf("sale-%s-pool-%d", b.name, n), b)
 			return float64(c.Answered()) / c.Seconds, err

@@ -86,7 +86,7 @@ func (r *runner) tpcc(ctx context.Context) (err error) {
 		return parseNewOrders(out)
 	}
 	// Tuning also warms the rival's database up.
-	connections, err := r.tune(newOrders, "connections", poolSizes(), func(n int) (float64, error) {
+	connections, err := r.tune(newOrders, "connections", r.poolSizes(), func(n int) (float64, error) {
 		m, err := runRival(n, r.o.brief())
 		return m.Rate, err
 	})

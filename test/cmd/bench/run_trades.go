@@ -192,11 +192,11 @@ func (d *deployment) tuneService(ctx context.Context, c comparison) (committers,
 		m, err := load(ctx, c.inFlight, d.o.Seed, d.o.Warm, d.o.brief()/2, nil, d.operation(c.call))
 		return m.Rate, err
 	}
-	committers, err = d.tune(c.name, "concurrent batches", []int{1, 2, 4}, func(n int) (float64, error) { return rate(n, n) })
+	committers, err = d.tune(c.name, "concurrent batches", d.batchCounts(), func(n int) (float64, error) { return rate(n, n) })
 	if err != nil {
 		return 0, 0, err
 	}
-	connections, err = d.tune(c.name, "connections", poolSizes(), func(n int) (float64, error) { return rate(0, n) })
+	connections, err = d.tune(c.name, "connections", d.poolSizes(), func(n int) (float64, error) { return rate(0, n) })
 	if err != nil {
 		return 0, 0, err
 	}

@@ -17,13 +17,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 )
 
-// startPostgres starts PostgreSQL with its default durability settings.
-func startPostgres(ctx context.Context, dir string, logger *slog.Logger) (*devpostgres.Server, error) {
+// startPostgres starts PostgreSQL with the given synchronous_commit, and otherwise its default durability settings.
+func startPostgres(ctx context.Context, dir, synchronousCommit string, logger *slog.Logger) (*devpostgres.Server, error) {
 	return devpostgres.Start(ctx, devpostgres.Config{
 		DataDir: filepath.Join(dir, "postgres"), Logger: logger,
 		Bytewise: true, // the text keys of the baselines must be as fast as the platform's
 		Settings: map[string]string{
-			"fsync": "on", "full_page_writes": "on", "synchronous_commit": "on", "max_connections": "300",
+			"fsync": "on", "full_page_writes": "on", "synchronous_commit": synchronousCommit, "max_connections": "300",
 			// The tables fit in memory, and no round is interrupted by a checkpoint.
 			"shared_buffers": "1GB", "max_wal_size": "8GB",
 		},
@@ -31,14 +31,21 @@ func startPostgres(ctx context.Context, dir string, logger *slog.Logger) (*devpo
 	})
 }
 
-// postgresPID returns the postmaster's process id.
-func postgresPID(dir string) (int, error) {
-	raw, err := os.ReadFile(filepath.Join(dir, "postgres", "data", "postmaster.pid"))
-	if err != nil {
-		return 0, err
+// postgresPIDs returns the process id of each server's postmaster.
+func postgresPIDs(servers ...*devpostgres.Server) (pids []int, err error) {
+	for _, s := range servers {
+		raw, err := os.ReadFile(filepath.Join(s.Config().DataDir, "data", "postmaster.pid"))
+		if err != nil {
+			return nil, err
+		}
+		first, _, _ := strings.Cut(string(raw), "\n")
+		pid, err := strconv.Atoi(first)
+		if err != nil {
+			return nil, err
+		}
+		pids = append(pids, pid)
 	}
-	first, _, _ := strings.Cut(string(raw), "\n")
-	return strconv.Atoi(first)
+	return pids, nil
 }
 
 // broker is a broker or a cluster of brokers, in separate processes.
@@ -51,20 +58,22 @@ type broker struct {
 	cluster *apachekafka.Cluster
 }
 
-func startKafka(ctx context.Context, brokers int, timing map[string]string, dir string, logger *slog.Logger) (*broker, error) {
+// startKafka starts the cluster that cfg describes, with the JVM settings of production.
+func startKafka(ctx context.Context, cfg apachekafka.Config, dir string, logger *slog.Logger) (*broker, error) {
 	// The published figures are for a broker that does not sync its disk, and say so. The child processes inherit this.
 	if err := os.Setenv(topology.EnvNoFlush, "1"); err != nil {
 		return nil, err
 	}
-	k, err := apachekafka.Start(ctx, apachekafka.Config{
-		DataDir: filepath.Join(dir, brokerKafka), Brokers: brokers, HeapMB: 1024, Optimize: true, Logger: logger,
-		Properties: timing,
-	})
+	cfg.DataDir = filepath.Join(dir, brokerKafka)
+	cfg.HeapMB = 1024
+	cfg.Optimize = true
+	cfg.Logger = logger
+	k, err := apachekafka.Start(ctx, cfg)
 	if err != nil {
 		return nil, err
 	}
 	b := &broker{kind: brokerKafka, bootstrap: k.Bootstrap(), stop: k.Close, cluster: k}
-	for i := range brokers {
+	for i := range cfg.Brokers {
 		b.pids = append(b.pids, k.PID(i))
 	}
 	return b, nil
@@ -74,7 +83,7 @@ func startBroker(ctx context.Context, kind, dir string, logger *slog.Logger) (*b
 	if kind == brokerKafka {
 		timing := apachekafka.DefaultTiming()
 		timing["group.initial.rebalance.delay.ms"] = "0" // no fault is measured here, so it would only delay each start
-		return startKafka(ctx, 1, timing, dir, logger)
+		return startKafka(ctx, apachekafka.Config{Brokers: 1, Properties: timing}, dir, logger)
 	}
 	var ready brokerReady
 	c, err := startChild("broker", brokerConfig{DataDir: filepath.Join(dir, brokerEmbedded)}, &ready)

@@ -5,7 +5,15 @@ const defaultConnections = 32
 
 // poolSizes returns the numbers of connections from which a baseline gets the best. A large pool can use more cores and
 // share disk syncs, but on a hot row its connections spend their time waking each other.
-func poolSizes() []int { return []int{2, 4, 8, 32} }
+// Between zones, a connection spends most of its time waiting for the network, so it takes more to fill the cores.
+func (r *runner) poolSizes() []int {
+	return choose(r.inZones(), []int{2, 4, 8, 32, 64, 128, 256}, []int{2, 4, 8, 32})
+}
+
+// batchCounts returns the numbers of concurrent batches from which group commit gets the best.
+func (r *runner) batchCounts() []int {
+	return choose(r.inZones(), []int{1, 2, 4, 8}, []int{1, 2, 4})
+}
 
 // tune returns the value of a baseline's setting that gives the highest rate, as the baseline's author would choose it.
 // A smoke test takes the first value.
@@ -19,7 +27,7 @@ func (r *runner) tune(workload, setting string, values []int, rateWith func(int)
 		if err != nil {
 			return 0, err
 		}
-		logf("%-28s tuning: %.0f/s with %d %s", workload, rate, value, setting)
+		logf("%-34s tuning: %.0f/s with %d %s", workload, rate, value, setting)
 		if rate > highest {
 			best, highest = value, rate
 		}
