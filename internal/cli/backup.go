@@ -309,7 +309,7 @@ type backupResult struct {
 	Environment string `json:"environment"`
 	// Log is the ID of the log that the backup belongs to.
 	Log string `json:"log"`
-	// CutNumber is the first cut number whose transactions the backup lacks.
+	// CutNumber marks the end of the backup: it has the transactions of all earlier cut numbers.
 	CutNumber uint64 `json:"cut_number"`
 	// Time is when that cut number began, by the clock of a processor.
 	Time *time.Time `json:"time,omitempty"`

@@ -37,7 +37,7 @@ func reference() string {
 		"[Operate a platform](../guide/operations.md#collect-metrics-and-traces) explains how to collect them.\n" +
 		"Labels never contain keys or ids, so the number of series does not grow with your data.\n")
 	for _, role := range []string{telemetry.RoleAll, telemetry.RoleEdge, telemetry.RoleProcessor, telemetry.RoleStorage} {
-		fmt.Fprintf(&b, "\n## %s%s\n\n| metric | kind | labels | |\n|---|---|---|---|\n", strings.ToUpper(role[:1]), role[1:])
+		fmt.Fprintf(&b, "\n## %s%s\n\n| metric | kind | labels | description |\n|---|---|---|---|\n", strings.ToUpper(role[:1]), role[1:])
 		for _, m := range telemetry.Catalogue() {
 			if m.Role != role {
 				continue

@@ -52,7 +52,7 @@ func fields(b *strings.Builder, file protoreflect.FileDescriptor, m protoreflect
 		case f.IsList():
 			kind = "list of text"
 		case f.Kind() == protoreflect.BoolKind:
-			kind = "true, false"
+			kind = "boolean"
 		case f.Kind() != protoreflect.StringKind:
 			kind = "number"
 		case rule.GetDuration() != "":
@@ -63,6 +63,8 @@ func fields(b *strings.Builder, file protoreflect.FileDescriptor, m protoreflect
 		value := ""
 		if f.HasDefault() {
 			value = code(f.Default().String())
+		} else if rule.GetRequired() {
+			value = "required"
 		}
 		limits := rule.GetRange() + rule.GetDuration() + rule.GetSize() + rule.GetForm() + strings.Join(rule.GetOneOf(), ", ")
 		fmt.Fprintf(b, "| `%s` | %s | %s | %s | %s |\n", name, kind, value, limits, cell(comment(file, f)))

@@ -64,7 +64,7 @@ func JSON(program *cobra.Command, folders ...string) (string, error) {
 * Later versions may add fields, so ignore unknown ones. Existing fields keep their names and meanings.
 * A command that finds problems or succeeds only in part prints its output and exits with a nonzero status. ` +
 		`A command that fails entirely prints only an error.
-* Messages are defined in ` + "`proto/`" + ` and printed as JSON. Their 64-bit integers are strings.
+* Types whose names start with ` + "`rkcy.`" + ` are protobuf messages, which ` + "`proto/`" + ` defines. Their 64-bit integers are strings.
 * The ` + "`edge`" + ` commands that call a method of your service print its response.
 
 | command | output |
@@ -75,7 +75,7 @@ func JSON(program *cobra.Command, folders ...string) (string, error) {
 		name := strings.TrimPrefix(c.CommandPath(), program.Name()+" ")
 		out, known := commands[name]
 		if m := c.Annotations["response"]; m != "" {
-			fmt.Fprintf(&b, "| `%s` | %s |\n", name, m)
+			fmt.Fprintf(&b, "| `%s` | %s |\n", name, strings.ReplaceAll(m, "message `", "`"))
 			return
 		}
 		if has := c.LocalFlags().Lookup("json") != nil; has != known && name != "sim" { // sim belongs to the example
@@ -95,9 +95,13 @@ func JSON(program *cobra.Command, folders ...string) (string, error) {
 	}
 	for i := 0; i < len(p.wanted); i++ { // link appends to p.wanted during the loop
 		t := p.types[p.wanted[i]]
-		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n| field | type | description |\n|---|---|---|\n", title(p.wanted[i]), t.comment)
+		fmt.Fprintf(&b, "\n## %s\n\n", title(p.wanted[i]))
+		if !strings.Contains(t.comment, "--json") { // such a comment only names the command, as the table above does
+			fmt.Fprintf(&b, "%s\n\n", t.comment)
+		}
+		b.WriteString("| field | type | description |\n|---|---|---|\n")
 		for _, f := range p.flat(t) {
-			comment := f.comment
+			comment := sentence(code(f.name), f.comment)
 			if f.omitted {
 				comment = strings.TrimSpace(comment + " *Omitted if empty.*")
 			}
@@ -228,7 +232,7 @@ func (p *outputs) read(folder string) error {
 	})
 }
 
-// sentence removes the type's name from the start of its doc comment, and capitalizes the rest.
+// sentence removes the name of a type or a field from the start of its doc comment, and capitalizes the rest.
 func sentence(name, comment string) string {
 	text := strings.TrimPrefix(strings.Join(strings.Fields(comment), " "), name+" ")
 	text = strings.TrimPrefix(strings.TrimPrefix(text, "is "), "are ")

@@ -48,17 +48,8 @@ func Options(program, tool *cobra.Command) (string, error) {
 
 	b.WriteString("\n## Calling your methods\n\n" +
 		"The methods of your service are commands under `edge`, as in `rpg edge read player id=brock`. To see what a\n" +
-		"request would do without committing it, replace `edge` with `txn explain`.\n")
-	err := flagTable(&b, program, flagGroup{
-		intro:   "The `edge` commands have the following flags. The last is only for methods that read.",
-		example: "edge read player",
-		names: []string{
-			"edge", "idempotency-key", "async", "wait", "show-etag", "if-match", "if-none-match", "watch",
-		},
-	})
-	if err != nil {
-		return "", err
-	}
+		"request would do without committing it, replace `edge` with `txn explain`. The `--help` of each lists the flags for\n" +
+		"idempotency keys, conditional and asynchronous requests, and watching a response.\n")
 
 	b.WriteString("\n## Shared flags\n")
 	for _, group := range sharedFlags() {

@@ -3,6 +3,7 @@ package reference_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/reflect/protodesc"
@@ -35,6 +36,9 @@ func extensionSections(b *strings.Builder, file protoreflect.FileDescriptor) {
 	extensions := file.Extensions()
 	for i := range extensions.Len() {
 		x := extensions.Get(i)
+		if x.Name() == "declares_json_name" { // only rkcy gen sets it
+			continue
+		}
 		on := "a " + strings.ToLower(strings.TrimSuffix(string(x.ContainingMessage().Name()), "Options"))
 		if on == "a method" {
 			on = "an rpc"
@@ -42,10 +46,10 @@ func extensionSections(b *strings.Builder, file protoreflect.FileDescriptor) {
 		fmt.Fprintf(b, "\n## %s: of %s\n\n", code("("+string(x.FullName())+")"), on)
 		switch m, e := x.Message(), x.Enum(); {
 		case m != nil:
-			fmt.Fprintf(b, "%s\n\n| | type | |\n|---|---|---|\n", comment(file, m))
+			fmt.Fprintf(b, "%s\n\n| option | type | description |\n|---|---|---|\n", comment(file, m))
 			options(b, file, m, "")
 		case e != nil:
-			fmt.Fprintf(b, "%s\n\n| value | |\n|---|---|\n", comment(file, e))
+			fmt.Fprintf(b, "%s\n\n| value | description |\n|---|---|\n", comment(file, e))
 			for k := 1; k < e.Values().Len(); k++ { // the first value means "unspecified"
 				fmt.Fprintf(b, "| `%s` | %s |\n", e.Values().Get(k).Name(), cell(comment(file, e.Values().Get(k))))
 			}
@@ -68,6 +72,9 @@ func compiled(ctx context.Context, folder, name string) (protoreflect.FileDescri
 	return files.FindFileByPath(name)
 }
 
+// importedOptions returns the options that only rkcy import writes. The page omits their fields.
+func importedOptions() []string { return []string{"foreign_key", "size_limit"} }
+
 // options writes a row for each field of a message, and recursively for its message fields.
 func options(b *strings.Builder, file protoreflect.FileDescriptor, m protoreflect.MessageDescriptor, within string) {
 	for k := range m.Fields().Len() {
@@ -77,7 +84,7 @@ func options(b *strings.Builder, file protoreflect.FileDescriptor, m protoreflec
 			kind += ", repeated"
 		}
 		fmt.Fprintf(b, "| `%s%s` | %s | %s |\n", within, f.Name(), kind, cell(comment(file, f)))
-		if f.Message() != nil {
+		if f.Message() != nil && !slices.Contains(importedOptions(), string(f.Name())) {
 			options(b, file, f.Message(), within+string(f.Name())+".")
 		}
 	}

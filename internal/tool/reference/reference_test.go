@@ -76,7 +76,7 @@ func TestOptions(t *testing.T) {
 		t.Fatal(err)
 	}
 	upToDate(t, "options.md", page, "| `rpg run", "| `rpg txn show", "`--embedded`", "| `rkcy new",
-		"`--replace`", "| `rpg edge batch", "`--idempotency-key`")
+		"`--replace`", "| `rpg edge batch", "`--token-file`")
 	if n := strings.Count(page, "`--log-level`"); n != 1 {
 		t.Errorf("a shared flag appears %d times, want once", n)
 	}
@@ -92,9 +92,9 @@ func TestJSON(t *testing.T) {
 		t.Fatal(err)
 	}
 	upToDate(t, "json.md", page,
-		"| `platform update` | message `rkcy.admin.v1.UpdatePlatformResponse` |",
-		"| `watch` | message `rkcy.admin.v1.WatchedRecord`, one per line |",
-		"| `db migrate` | with --check: list of [TablesStatus](#tablesstatus) |", "| `status` | message `rkcy.admin.v1.PlatformStatus`;")
+		"| `platform update` | `rkcy.admin.v1.UpdatePlatformResponse` |",
+		"| `watch` | `rkcy.admin.v1.WatchedRecord`, one per line |",
+		"| `db migrate` | with --check: list of [TablesStatus](#tablesstatus) |", "| `status` | `rkcy.admin.v1.PlatformStatus`;")
 	if _, err := JSON(scaffold.Tool(), folders...); err == nil || !strings.Contains(err.Error(), "db migrate") {
 		t.Errorf("got %v, want an error that names the missing command db migrate", err)
 	}

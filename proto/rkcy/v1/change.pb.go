@@ -179,10 +179,10 @@ func (x *Change) GetCalls() []*CallChange {
 	return nil
 }
 
-// Pending is the point from which a recovery resumes a delayed transaction, a scheduled call or a running saga.
+// Pending is the point from which a recovery resumes a scheduled call, a running saga, or a retry of accepted work.
 type Pending struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty if a scheduled call is cancelled that was not in memory.
+	// Empty for the cancellation of a scheduled call that was not in memory.
 	TxnId []byte `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	// The transaction's next visit. Unset if the transaction has ended, and its idempotency record is complete.
 	Next *SuspendedVisit `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`

@@ -24,15 +24,14 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Crud selects the built-in command that an rpc runs. The rpc returns the Concern message, and needs no Go
-// code. Below, key stands for a string field with the name of the Concern's key.
+// Crud makes an rpc run a built-in command. The rpc returns the Concern's message, and needs no Go code. In a
+// request, the key is a string field with the same name as the Concern's key field.
 type Crud int32
 
 const (
 	Crud_CRUD_UNSPECIFIED Crud = 0
-	// The request is the instance, or has it as its only field. An empty key is replaced by a new one, if
-	// the key is stored in a single text or uuid column. If the key consists of a partition key and one
-	// such column, the request leaves that part empty, as in "eu/".
+	// The request is the instance, or has it as its only field. If the key is empty and has a single text or uuid
+	// column, the platform generates one. If that column follows a partition key, send only the latter, as in "eu/".
 	Crud_CREATE Crud = 1
 	// The request is the Concern message, or has the key as its only field.
 	Crud_READ Crud = 2
@@ -94,50 +93,46 @@ type ConcernOptions struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Name of the PostgreSQL table. Defaults to the Concern's name.
 	Table string `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
-	// Marks a config Concern: a small set of instances that is replaced as a whole and that handlers
-	// on every processor can read. It has no commands and no table, and key is the only field option
-	// allowed.
+	// Marks a config Concern: a small set of instances that every handler can read, and that you replace as a whole.
+	// It has no commands and no table. Its fields can have no option but `key`.
 	Config bool `protobuf:"varint,3,opt,name=config,proto3" json:"config,omitempty"`
-	// The table predates the platform and keeps its definition. Row versions and timestamps are
-	// stored separately, in rkcy_instance. Set by rkcy import.
+	// The table existed before the platform, and keeps its definition. The versions and timestamps of its rows are
+	// stored in rkcy_instance. Set by rkcy import.
 	Existing bool `protobuf:"varint,4,opt,name=existing,proto3" json:"existing,omitempty"`
 	// Schema of the table. By default, the table is found through the database's search path.
 	Schema string `protobuf:"bytes,5,opt,name=schema,proto3" json:"schema,omitempty"`
-	// CHECK constraints of the table, enforced on every instance before commit.
+	// CHECK constraints of the table. The platform checks them before a commit.
 	Check []*Check `protobuf:"bytes,6,rep,name=check,proto3" json:"check,omitempty"`
-	// Combinations of columns in which no two instances may have the same values.
+	// Combinations of columns whose values must be unique.
 	Unique []*Unique `protobuf:"bytes,7,rep,name=unique,proto3" json:"unique,omitempty"`
-	// The FOREIGN KEY constraints that an existing table has in SQL. The platform checks them before a commit, so that
-	// PostgreSQL rejects no row. Set by rkcy import. To declare a reference, use the field option refers_to.
+	// FOREIGN KEY constraints of an existing table. The platform checks them before a commit. Set by rkcy import; to
+	// declare a reference yourself, use `refers_to`.
 	ForeignKey []*ForeignKey `protobuf:"bytes,8,rep,name=foreign_key,json=foreignKey,proto3" json:"foreign_key,omitempty"`
 	// Names of the FOREIGN KEY constraints that refer to the table. The platform does not look for
 	// referring rows, so it rejects every deletion unless the handler has a ValidateDelete method.
 	ReferencedBy []string `protobuf:"bytes,14,rep,name=referenced_by,json=referencedBy,proto3" json:"referenced_by,omitempty"`
-	// Names of the constraints, indexes, triggers and other features of an existing table that the
-	// platform cannot enforce, and that the handlers comply with instead. The schema check fails if
-	// the table has such a feature that is not listed here.
+	// Names of an existing table's constraints, indexes and triggers that the platform cannot enforce. Your handlers
+	// must comply with them. The schema check fails if one is missing from this list.
 	Accept []string `protobuf:"bytes,15,rep,name=accept,proto3" json:"accept,omitempty"`
-	// Frequent list queries, each of which gets an SQL index. Name the fields that the filter compares
-	// with =, followed by the sort order, as in "player_id, currency.gold desc". These fields and the
-	// key may together take about 2,600 bytes; a command that exceeds that fails with INVALID_ARGUMENT.
+	// Creates an SQL index for a frequent list query. Name the fields that the filter compares with =, and then the
+	// sort order, as in "player_id, currency.gold desc". A command fails with INVALID_ARGUMENT if these fields and
+	// the key exceed about 2,600 bytes.
 	List []string `protobuf:"bytes,9,rep,name=list,proto3" json:"list,omitempty"`
 	// Secondary indexes, which functions can read within their transaction.
 	Index []*Index `protobuf:"bytes,10,rep,name=index,proto3" json:"index,omitempty"`
-	// The column of the key, such as a realm or a tenant, that selects an instance's partition. In all
-	// Concerns that have this option, instances with the same value are on the same worker. So are the
-	// index lists and unique values whose columns include this one. It can be added, changed or removed
-	// until the Concern gets a second partition. By default, instances are spread by a hash of their key.
+	// The column of the key that selects an instance's partition, such as a tenant. Instances with the same value
+	// share a worker, even across Concerns. You can change the option until the Concern gets a second partition. By
+	// default, a hash of the whole key selects the partition.
 	PartitionKey string `protobuf:"bytes,11,opt,name=partition_key,json=partitionKey,proto3" json:"partition_key,omitempty"`
-	// The existing table has no key, as is common for history and audit tables. Each create appends a
-	// row, and every other command is rejected. The key field has no column: it only selects the
-	// partition that carries the row to the database. Set by rkcy import.
+	// The existing table has no key, like many audit tables. Each create appends a row, and other commands are
+	// rejected. The key field is not stored, and only selects a partition. Set by rkcy import.
 	InsertOnly bool `protobuf:"varint,12,opt,name=insert_only,json=insertOnly,proto3" json:"insert_only,omitempty"`
 	// The instances that end users may see and change. By default, they have access to none.
 	Visibility *Visibility `protobuf:"bytes,16,opt,name=visibility,proto3" json:"visibility,omitempty"`
-	// Limits on the size of columns, for the SQL indexes that no other option declares. Set by rkcy import.
+	// Limits the size of columns that have an SQL index which no other option declares. Set by rkcy import.
 	SizeLimit []*SizeLimit `protobuf:"bytes,17,rep,name=size_limit,json=sizeLimit,proto3" json:"size_limit,omitempty"`
-	// The instances are the application's memberships. Every visibility rule with a tenant then follows them, instead
-	// of the tenant in the caller's token. At most one Concern can have this option.
+	// Each instance gives one user a role in one tenant. Visibility rules then use these memberships instead of the
+	// tenant in the caller's token. Only one Concern can have this option.
 	Membership    *Membership `protobuf:"bytes,18,opt,name=membership,proto3" json:"membership,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -295,12 +290,12 @@ func (x *ConcernOptions) GetMembership() *Membership {
 // Membership describes a Concern in which each instance gives one user a role in one tenant.
 type Membership struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The column of the key that holds the tenant. The key has two columns.
+	// The column of the key that holds the tenant. The key must have exactly two columns.
 	Tenant string `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"`
 	// The column of the key that holds the user's name.
 	User string `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
-	// An enum or string field. A membership whose role is the empty string, or an optional field that is not set, grants
-	// nothing.
+	// The enum or string field that holds the role. If it is an empty string or an unset optional field, the
+	// membership grants nothing.
 	Role          string `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -364,29 +359,28 @@ type Visibility struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// End users who do not own an instance see it without its private fields.
 	Public bool `protobuf:"varint,1,opt,name=public,proto3" json:"public,omitempty"`
-	// String fields that hold the name of a user. A caller whose name is in any of them owns the instance, sees
-	// all of it and may change it. The first field holds the creator: an end user's create fills it in, and an
-	// end user's update cannot change it.
+	// String fields that hold the names of the owners. An owner sees the whole instance, and may change it. When an
+	// end user creates an instance, the first field is set to their name, and no end user's update can change it.
 	Owner []string `protobuf:"bytes,2,rep,name=owner,proto3" json:"owner,omitempty"`
-	// A string field, or a column of the key, that holds a tenant. Callers of other tenants see nothing, even if the rule
-	// is public. Without an owner, all callers of the tenant see the fields that are not private, and may write unless the
-	// rule is public.
+	// The string field or key column that holds the tenant. Callers of other tenants see nothing, even if `public` is
+	// set. If there is no `owner`, the tenant's callers see all but the private fields. They may also write, unless
+	// `public` is set.
 	Tenant string `protobuf:"bytes,3,opt,name=tenant,proto3" json:"tenant,omitempty"`
 	// Fields that only owners and staff see.
 	Private []string `protobuf:"bytes,4,rep,name=private,proto3" json:"private,omitempty"`
-	// The Concern's handler has a Visibility method, which can lower the level that public, owner and tenant give.
-	// If none of them is set, the method alone decides.
+	// The handler's Visibility method restricts what `public`, `owner` and `tenant` allow. If none of them is set,
+	// the method alone decides.
 	Custom bool `protobuf:"varint,5,opt,name=custom,proto3" json:"custom,omitempty"`
-	// The fields that an end user may set with the built-in create and update commands, or "*" for all fields. It is
-	// required if a CREATE or UPDATE method is open to end users. If it is empty, no field is restricted.
+	// The fields that an end user may set with the built-in create and update commands, or "*" for all. An empty list
+	// also allows all, but is an error if a CREATE or UPDATE method is open to end users.
 	Writable []string `protobuf:"bytes,6,rep,name=writable,proto3" json:"writable,omitempty"`
-	// Anonymous users, who have not signed in, may read, list and subscribe to what is public. It requires public, and
-	// excludes tenant.
+	// Users who have not signed in may read, list and subscribe to the public fields. It requires `public`, and
+	// cannot be combined with `tenant`.
 	Anonymous bool `protobuf:"varint,7,opt,name=anonymous,proto3" json:"anonymous,omitempty"`
-	// Only members who have one of these roles in the instance's tenant see it, even if they own it. By default, all
-	// members do. It requires tenant, and a Concern with the option membership.
+	// Only members with one of these roles see the instance. That applies to its owners too. By default, any role
+	// suffices. It requires `tenant`, and a Concern with `membership`.
 	Roles []string `protobuf:"bytes,8,rep,name=roles,proto3" json:"roles,omitempty"`
-	// Of the callers whom the rule lets write, only those with one of these roles may. By default, all may.
+	// A caller needs one of these roles to write, in addition to the rest of the rule. By default, any role suffices.
 	WriteRoles    []string `protobuf:"bytes,9,rep,name=write_roles,json=writeRoles,proto3" json:"write_roles,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -493,19 +487,17 @@ type Index struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name in lower snake case, such as "by_customer". It generates the method ByCustomer.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The fields or columns whose values select a list: scalars, enums, timestamps, or the columns of
-	// a composite key. Zero, the empty string and NULL are distinct values. If there are no fields,
-	// the index has a single list.
+	// The index keeps one list for each value of these fields or key columns. They can be scalars, enums or
+	// timestamps. NULL differs from zero and from the empty string. Without `by`, there is a single list.
 	By []string `protobuf:"bytes,2,rep,name=by,proto3" json:"by,omitempty"`
-	// The fields or columns that order a list, each optionally followed by " desc". Ties are ordered
-	// by ascending key. Text is compared bytewise. An unset field precedes all values, and is outside
-	// every bound.
+	// The fields or columns by which each list is sorted, each optionally followed by " desc". Ties are sorted by
+	// key, and text is compared bytewise. An unset field comes first, and no bound such as Below includes it.
 	Order []string `protobuf:"bytes,3,rep,name=order,proto3" json:"order,omitempty"`
-	// If set, only the instances that match this filter are listed, as in "status = OPEN". It has
-	// the syntax of the filter of a list request.
+	// A filter that selects the instances to list, such as "status = OPEN". It has the syntax of a list request's
+	// filter.
 	Where string `protobuf:"bytes,4,opt,name=where,proto3" json:"where,omitempty"`
-	// The name under which the lists are stored. Defaults to name. A changed definition needs a new
-	// stored name, but can keep its name, and thus its method.
+	// The name under which the lists are stored. Defaults to `name`. When you change the definition, choose a new
+	// stored name; the generated method then keeps its name.
 	StoredName    string `protobuf:"bytes,5,opt,name=stored_name,json=storedName,proto3" json:"stored_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -639,7 +631,7 @@ type SizeLimit struct {
 	// Name of the SQL index or generated column that needs the limit.
 	Name   string   `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Column []string `protobuf:"bytes,2,rep,name=column,proto3" json:"column,omitempty"`
-	// Defaults to 2,688, which is what a btree entry can hold.
+	// Maximum combined size of the columns. Defaults to 2,688, the capacity of a btree entry.
 	MaxBytes      uint32 `protobuf:"varint,3,opt,name=max_bytes,json=maxBytes,proto3" json:"max_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -797,9 +789,8 @@ func (x *Column) GetTimeZone() string {
 // migration. A duplicate value fails with ALREADY_EXISTS and a "constraint" detail.
 type Unique struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Name of the Concern and table that reserve the values. Defaults to the Concern name and the
-	// column names, joined by underscores. For an existing table, the new table's name has the prefix
-	// rkcy_.
+	// Name of the Concern and table that reserve the values. Defaults to the names of the Concern and the columns,
+	// joined by underscores. If the Concern's table is an existing one, the new table gets the prefix rkcy_.
 	Name   string   `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Column []string `protobuf:"bytes,2,rep,name=column,proto3" json:"column,omitempty"`
 	// The predicate of a partial SQL index.
@@ -927,33 +918,27 @@ type FieldOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Marks the key. Exactly one field must be the key, and it must be a string.
 	Key bool `protobuf:"varint,1,opt,name=key,proto3" json:"key,omitempty"`
-	// Creates an SQL index on the column. A text value and the key may then together take about 2,600
-	// bytes.
+	// Creates an SQL index on the column. A text value and the key are then limited to about 2,600 bytes in total.
 	SqlIndex bool `protobuf:"varint,2,opt,name=sql_index,json=sqlIndex,proto3" json:"sql_index,omitempty"`
 	// The field is not stored, and has no column.
 	Transient bool `protobuf:"varint,3,opt,name=transient,proto3" json:"transient,omitempty"`
-	// No two instances may have the same non-empty value. On a field f, this is short for the Concern's option
-	// unique: {column: "f", where: "f <> ”"}. Either form generates the method ReadByF. The field must be a
-	// string, and its values must be valid keys.
+	// No two instances may have the same value, unless it is empty. The field must be a string whose values are valid
+	// keys. For a field f, the option generates the method ReadByF.
 	Unique bool `protobuf:"varint,4,opt,name=unique,proto3" json:"unique,omitempty"`
-	// Declares that this string field is empty or holds the key of a parent, and names the parent's
-	// Concern message, which must be in the same file. A transaction fails if it sets the field to a
-	// parent that does not exist, or deletes a parent that still has children. The children of each
-	// parent are listed in a secondary index called by_<field>, which needs a table like any other.
+	// Names a parent Concern's message in the same file. This string field must be empty or hold the key of an
+	// existing parent, and a parent with children cannot be deleted. The option adds the index `by_FIELD`, which
+	// needs a table like any other.
 	RefersTo string `protobuf:"bytes,5,opt,name=refers_to,json=refersTo,proto3" json:"refers_to,omitempty"`
-	// Masks the value in logs, traces and tools, and for staff in the platform's own reads, lists and
-	// subscriptions. A sensitive field cannot be the key or unique, because keys are shown everywhere.
-	// Protobuf's debug_redact option has the same effect.
+	// Masks the value in logs, traces and tools. It is also masked for staff in the built-in reads, lists and
+	// subscriptions. The field cannot be the key or unique. Protobuf's `debug_redact` has the same effect.
 	Sensitive bool `protobuf:"varint,7,opt,name=sensitive,proto3" json:"sensitive,omitempty"`
-	// Like sensitive, but not even an admin can reveal the value, nor any other sensitive field of a message that
-	// contains it. Use it for the hash of a password. The value is still in the log, the table and the backups.
+	// Like `sensitive`, but not even an admin can reveal it, or the other sensitive fields of its message. Use it for
+	// a password hash. The log, the table and the backups still contain the value.
 	Secret bool `protobuf:"varint,10,opt,name=secret,proto3" json:"secret,omitempty"`
-	// On a unique field: treat values as equal if they differ only in case, in whitespace around or between
-	// words, or in Unicode normalization. The stored value is unchanged. Add it together with unique:
-	// a later release cannot change it.
+	// Makes `unique` ignore case, Unicode normalization, and extra whitespace around or between words. The stored
+	// value is unchanged. A later release cannot add or remove this option.
 	Normalize bool `protobuf:"varint,8,opt,name=normalize,proto3" json:"normalize,omitempty"`
-	// Overrides the default column for the field. A key may have several columns, whose values are
-	// combined by txn.JoinKey.
+	// Overrides the field's default column. A composite key has several columns.
 	Column        []*Column `protobuf:"bytes,9,rep,name=column,proto3" json:"column,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1057,9 +1042,8 @@ type CommandsOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the Concern message, which is in the same file.
 	Concern string `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
-	// Names of removed commands, which new commands may not reuse. A delayed transaction in the log
-	// may still name a removed command; it must be rejected instead of running a different command of
-	// the same name.
+	// Names of removed commands. A new command cannot reuse one, because a scheduled call or a saga may still refer
+	// to the old command.
 	Retired       []string `protobuf:"bytes,2,rep,name=retired,proto3" json:"retired,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1114,14 +1098,14 @@ type CommandOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The handler does not modify the instance, so the command takes a shared lock.
 	ReadOnly bool `protobuf:"varint,1,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	// Name of the command that undoes this one in a saga. Its payload type must match this command's
-	// payload or result type, and it receives the corresponding value.
+	// Name of the command that undoes this one in a saga. It receives this command's payload or result, whichever
+	// matches its own payload type.
 	Compensation string `protobuf:"bytes,2,opt,name=compensation,proto3" json:"compensation,omitempty"`
-	// The command cannot be undone, so a saga that fails after it is stuck.
+	// The command cannot be undone. If a later step fails, the saga is stuck.
 	NoCompensation bool `protobuf:"varint,3,opt,name=no_compensation,json=noCompensation,proto3" json:"no_compensation,omitempty"`
-	// The command makes external calls. Its handler may block, and is retried if it fails. It can
-	// read the instance but not modify it. Only a saga can call it, but any function can schedule one
-	// that is best effort. Use {} for the defaults.
+	// The command calls another service. Its handler may block, cannot modify the instance, and is retried if it
+	// fails. Only a saga can call it, but any function can schedule it if it is `best_effort`. Use {} for the
+	// defaults.
 	External      *External `protobuf:"bytes,4,opt,name=external,proto3" json:"external,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1193,8 +1177,8 @@ type External struct {
 	Within string `protobuf:"bytes,1,opt,name=within,proto3" json:"within,omitempty"`
 	// Timeout for a single call. Defaults to 10s.
 	Timeout string `protobuf:"bytes,2,opt,name=timeout,proto3" json:"timeout,omitempty"`
-	// The call needs no compensation, and never an operator. Its retries back off to an hour, and after
-	// `within` the step fails with UNAVAILABLE. An instance whose calls fail does not delay the others.
+	// The call needs no compensation, and its failure never needs an operator. Retries are up to an hour apart, and
+	// the step fails with UNAVAILABLE after `within`. One instance's failing calls do not delay other instances.
 	BestEffort    bool `protobuf:"varint,3,opt,name=best_effort,json=bestEffort,proto3" json:"best_effort,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1258,16 +1242,15 @@ type FunctionOptions struct {
 	Saga bool `protobuf:"varint,1,opt,name=saga,proto3" json:"saga,omitempty"`
 	// The function changes no instance. A saga cannot be read-only.
 	ReadOnly bool `protobuf:"varint,2,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	// Name of the function of the same service that undoes this one in a saga. Its request type must match
-	// this function's request or response type, and it receives the corresponding value.
+	// Name of the function that undoes this one in a saga. It must be in the same service. It receives this
+	// function's request or response, whichever matches its own request type.
 	Compensation string `protobuf:"bytes,3,opt,name=compensation,proto3" json:"compensation,omitempty"`
-	// The function cannot be undone, so a saga that fails after it is stuck.
+	// The function cannot be undone. If a later step fails, the saga is stuck.
 	NoCompensation bool `protobuf:"varint,4,opt,name=no_compensation,json=noCompensation,proto3" json:"no_compensation,omitempty"`
 	// Version of a saga. Increase it when a change alters the calls that the saga makes.
 	Version uint32 `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"`
-	// Name of the request's string or integer field that holds the partition key of the function's instances. The
-	// function starts on their worker, and our clients place the idempotency keys that they generate there. That saves
-	// hops if several processors are active. It affects only speed.
+	// The request's string or integer field that holds the partition key. The function then starts on the worker that
+	// owns its instances. It affects only speed.
 	PartitionKey  string `protobuf:"bytes,6,opt,name=partition_key,json=partitionKey,proto3" json:"partition_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1488,8 +1471,8 @@ var (
 	//
 	// optional rkcy.v1.Crud crud = 51306;
 	E_Crud = &file_rkcy_v1_options_proto_extTypes[6]
-	// The rpc runs one command, such as "Account.Deposit", and returns its result. The request has a field
-	// with the name of the Concern's key, and either one field of the payload's type or fields of the payload.
+	// The rpc runs one command, such as "Account.Deposit", and returns its result. The request has a field named like
+	// the Concern's key. Its other fields are either the payload itself, or fields of the payload.
 	//
 	// optional string forward = 51307;
 	E_Forward = &file_rkcy_v1_options_proto_extTypes[7]

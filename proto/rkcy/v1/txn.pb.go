@@ -212,7 +212,7 @@ func (Access) EnumDescriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{2}
 }
 
-// LiveRun says why a transaction reports what it has read.
+// LiveRun is the reason for which a transaction reports its reads.
 type LiveRun int32
 
 const (
@@ -223,7 +223,7 @@ const (
 	LiveRun_LIVE_RUN_AGAIN LiveRun = 2
 	// Like LIVE_RUN_AGAIN, for a query whose last run was cheap. It does not wait for the reruns of expensive ones.
 	LiveRun_LIVE_RUN_SMALL LiveRun = 3
-	// Plain calls share the run. Nobody follows its instances, so its read set omits them.
+	// Plain calls share the run. No subscriber follows its instances, so its read set omits them.
 	LiveRun_LIVE_RUN_ONCE LiveRun = 4
 )
 

@@ -1167,7 +1167,7 @@ type WorkerLoad struct {
 	// The worker's part of the fields of PlatformStatus with these names.
 	Waiting    map[string]int64    `protobuf:"bytes,9,rep,name=waiting,proto3" json:"waiting,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	OldestOpen *WaitingTransaction `protobuf:"bytes,10,opt,name=oldest_open,json=oldestOpen,proto3" json:"oldest_open,omitempty"`
-	// Number of scheduled calls in the primary database, including those of other workers.
+	// Number of scheduled calls in the primary database, including other workers' calls.
 	ScheduledCalls int64 `protobuf:"varint,11,opt,name=scheduled_calls,json=scheduledCalls,proto3" json:"scheduled_calls,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -2323,7 +2323,7 @@ type Activity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	TxnId string                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	State string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
-	// For a delayed transaction or a scheduled call, the time at which it was due.
+	// For a scheduled call, the time at which it was due.
 	SubmittedMs int64 `protobuf:"varint,3,opt,name=submitted_ms,json=submittedMs,proto3" json:"submitted_ms,omitempty"`
 	EndedMs     int64 `protobuf:"varint,4,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
 	// The first 64 commands that the transaction has called, in order.
@@ -2680,7 +2680,7 @@ type TransactionTrace struct {
 	SubmittedMs int64  `protobuf:"varint,3,opt,name=submitted_ms,json=submittedMs,proto3" json:"submitted_ms,omitempty"`
 	EndedMs     int64  `protobuf:"varint,4,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
 	DeadlineMs  int64  `protobuf:"varint,5,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
-	// For a delayed transaction, its earliest start. The waits of a saga are in its steps.
+	// For a scheduled call, its due time. The waits of a saga are in its steps.
 	NotBeforeMs    int64     `protobuf:"varint,6,opt,name=not_before_ms,json=notBeforeMs,proto3" json:"not_before_ms,omitempty"`
 	Attempts       uint32    `protobuf:"varint,7,opt,name=attempts,proto3" json:"attempts,omitempty"`
 	Saga           bool      `protobuf:"varint,8,opt,name=saga,proto3" json:"saga,omitempty"`

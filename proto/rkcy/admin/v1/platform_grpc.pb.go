@@ -84,7 +84,7 @@ type PlatformServiceClient interface {
 	// - prepared: holds a lock until the transaction ends.
 	// - waiting: waits for a lock.
 	// - restarting: has released its locks after a conflict, and waits to start again.
-	// - delayed: waits for a delayed start or a retry.
+	// - delayed: a scheduled call that has not started, or a transaction that waits for a retry.
 	// - sleeping: a saga that sleeps until the due time.
 	// - awaiting: a saga that waits for the instance to change, at most until the due time.
 	// - calling: waits for an external call or its retry.
@@ -566,7 +566,7 @@ type PlatformServiceServer interface {
 	// - prepared: holds a lock until the transaction ends.
 	// - waiting: waits for a lock.
 	// - restarting: has released its locks after a conflict, and waits to start again.
-	// - delayed: waits for a delayed start or a retry.
+	// - delayed: a scheduled call that has not started, or a transaction that waits for a retry.
 	// - sleeping: a saga that sleeps until the due time.
 	// - awaiting: a saga that waits for the instance to change, at most until the due time.
 	// - calling: waits for an external call or its retry.

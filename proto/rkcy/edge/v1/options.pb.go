@@ -87,30 +87,29 @@ func (Role) EnumDescriptor() ([]byte, []int) {
 // MethodOptions describes a method of a service that edges serve.
 type MethodOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Clients cannot call the method: every public protocol rejects it. Use it for a function that only
-	// sagas call, such as a compensation, or for a hand-written method that other edges call.
+	// Clients cannot call the method. Use it for a function that only sagas call, or for a hand-written method that
+	// only other edges call.
 	Internal bool `protobuf:"varint,1,opt,name=internal,proto3" json:"internal,omitempty"`
-	// The method is a subscription: a server stream that stays open indefinitely. It counts against the
-	// limit on subscriptions instead of the limit on requests, and has no deadline unless the client sets
-	// one. When the edge stops, the stream ends with the reason RECONNECT.
+	// The method is a server stream that stays open indefinitely. It counts as a subscription instead of a request,
+	// and has no default deadline. When the edge stops, the stream ends with the reason RECONNECT.
 	Subscription bool `protobuf:"varint,2,opt,name=subscription,proto3" json:"subscription,omitempty"`
-	// Minimum role of the caller, if the edge authenticates callers. Default: VIEWER if the method is
-	// marked idempotency_level = NO_SIDE_EFFECTS or has only GET bindings, and SUBMITTER otherwise.
+	// The lowest staff role that may call the method. Default: VIEWER if the method has idempotency_level =
+	// NO_SIDE_EFFECTS or only GET bindings, and SUBMITTER otherwise.
 	Role Role `protobuf:"varint,3,opt,name=role,proto3,enum=rkcy.edge.v1.Role" json:"role,omitempty"`
-	// Example request in JSON, for the OpenAPI document. Default: generated from the type.
+	// Example request in JSON, for the OpenAPI document.
 	RequestExample string `protobuf:"bytes,4,opt,name=request_example,json=requestExample,proto3" json:"request_example,omitempty"`
-	// Example response in JSON, for the OpenAPI document. Default: generated from the type.
+	// Example response in JSON, for the OpenAPI document.
 	ResponseExample string `protobuf:"bytes,5,opt,name=response_example,json=responseExample,proto3" json:"response_example,omitempty"`
 	// The status and headers of a unary method's response on the paths of its google.api.http option.
 	HttpResponse *HttpResponse `protobuf:"bytes,10,opt,name=http_response,json=httpResponse,proto3" json:"http_response,omitempty"`
-	// End users, who are authenticated but have no staff role, may call the method. The visibility rules of the
-	// Concerns then apply to its response. This option is independent of "role", which applies only to staff.
+	// End users may call the method, whatever its `role`. They are callers who have signed in but have no staff role.
+	// The visibility rules apply to the response.
 	EndUsers bool `protobuf:"varint,6,opt,name=end_users,json=endUsers,proto3" json:"end_users,omitempty"`
-	// Anonymous users, who have no credentials, may call the method, and so may end users. An anonymous caller is an end
-	// user with an empty name, and owns nothing. Its idempotency keys must be random UUIDs.
+	// End users and callers without credentials may call the method. An anonymous caller has an empty name, and owns
+	// nothing.
 	Anonymous bool `protobuf:"varint,7,opt,name=anonymous,proto3" json:"anonymous,omitempty"`
-	// Size of the largest request that an end user or an anonymous user may send, as encoded and before any compression. It
-	// applies to each message of a client stream. Default and minimum: 65536. Maximum: the edge's limit, normally 1048576.
+	// Size of the largest request that an end user or anonymous user may send, before compression. In a client
+	// stream, it applies to each message. Default and minimum: 65536. Maximum: the edge's limit, normally 1048576.
 	MaxRequestBytes uint32 `protobuf:"varint,11,opt,name=max_request_bytes,json=maxRequestBytes,proto3" json:"max_request_bytes,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -214,10 +213,10 @@ type HttpResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Status of a success: 200, 201, or 204, which omits the body. Default: 200.
 	Status uint32 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
-	// Statuses of the method's errors, by code. They take precedence over those of the file.
+	// Statuses of the method's errors, by code. They override the file's option `errors`.
 	Errors *ErrorStatuses `protobuf:"bytes,2,opt,name=errors,proto3" json:"errors,omitempty"`
-	// Headers of a success, such as "Location: /v1/accounts/{id}". Braces name a field of the response. A name without
-	// a value declares a header that a hand-written method sets with grpc.SetHeader.
+	// Headers of a successful response, such as "Location: /v1/accounts/{id}". Braces insert a field of the response.
+	// If a hand-written method sets a header with grpc.SetHeader, list only its name.
 	Headers []string `protobuf:"bytes,3,rep,name=headers,proto3" json:"headers,omitempty"`
 	// Further statuses, which a hand-written method can choose by setting the header x-http-code.
 	OtherStatuses []uint32 `protobuf:"varint,4,rep,packed,name=other_statuses,json=otherStatuses,proto3" json:"other_statuses,omitempty"`
@@ -368,13 +367,13 @@ func (x *ErrorStatuses) GetPermissionDenied() uint32 {
 // FileOptions describes how edges serve the messages and methods of a file.
 type FileOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// JSON responses use protobuf's standard names, such as firstName, for the fields of this file's messages. By default,
-	// they use the names in the file, such as first_name. All files of a package must agree.
+	// JSON responses name the fields of this file's messages in camel case, such as firstName instead of first_name.
+	// All files of a package must agree.
 	CamelCase bool `protobuf:"varint,1,opt,name=camel_case,json=camelCase,proto3" json:"camel_case,omitempty"`
 	// HTTP statuses of the errors of this file's unary methods, by code.
 	Errors *ErrorStatuses `protobuf:"bytes,2,opt,name=errors,proto3" json:"errors,omitempty"`
-	// The methods of this file ignore JSON fields and query parameters that their requests do not have. By default, they
-	// refuse them, which catches misspellings. An unknown value of an enum is still refused.
+	// The file's methods ignore unknown JSON fields and query parameters instead of refusing them. They still refuse
+	// unknown values of enums.
 	IgnoreUnknown bool `protobuf:"varint,3,opt,name=ignore_unknown,json=ignoreUnknown,proto3" json:"ignore_unknown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

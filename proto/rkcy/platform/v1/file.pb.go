@@ -133,8 +133,8 @@ type File struct {
 	Name *string `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
 	// Name of the environment. It is part of every topic name.
 	Environment *string `protobuf:"bytes,2,opt,name=environment,def=dev" json:"environment,omitempty"`
-	// Number of replicas of each topic, which can be raised later. A record is acknowledged once all in-sync replicas,
-	// and at least a majority, have it. Default: 3, or 1 if the cluster has only one broker.
+	// Number of replicas of each topic. You can raise it later. A record is acknowledged when all in-sync replicas
+	// have it, and they must be a majority. Default: 3, or 1 if there is only one broker.
 	ReplicationFactor *int32 `protobuf:"varint,3,opt,name=replication_factor,json=replicationFactor" json:"replication_factor,omitempty"`
 	Kafka             *Kafka `protobuf:"bytes,5,opt,name=kafka" json:"kafka,omitempty"`
 	// A Concern with default settings needs no entry.
@@ -149,18 +149,15 @@ type File struct {
 	Events      *Events     `protobuf:"bytes,15,opt,name=events" json:"events,omitempty"`
 	// How long a retry with the same idempotency key gets the original response.
 	IdempotencyWindow *string `protobuf:"bytes,17,opt,name=idempotency_window,json=idempotencyWindow,def=24h" json:"idempotency_window,omitempty"`
-	// Number of processors that own partitions, or "all". The other processors are standbys. A
-	// transaction that spans processors is much slower, so more than one needs partition keys; see
-	// `without_partition_key`. It can be changed while the platform runs.
+	// Number of processors that run transactions. The others are standbys. More than one requires partition keys. You
+	// can change it while the platform runs.
 	ActiveProcessors *string `protobuf:"bytes,18,opt,name=active_processors,json=activeProcessors,def=1" json:"active_processors,omitempty"`
-	// How a transaction reaches the instances that it calls. With `direct`, it takes the shortest route.
-	// With `log`, it travels through the process topic of each instance, even within one process, until it
-	// has to wait for a lock. `watch` then shows every visit. That is several times slower. It can be changed
-	// while the platform runs.
+	// With `direct`, a transaction takes the shortest route to the instances that it calls. With `log`, it travels
+	// through their topics until it has to wait for a lock. That is several times slower, but `watch` shows every
+	// visit. You can change it while the platform runs.
 	Routing *string `protobuf:"bytes,21,opt,name=routing,def=direct" json:"routing,omitempty"`
-	// The Concerns, indexes and unique fields that may lack a partition key although `active_processors` or
-	// `processor.workers` is above 1, or `[all]`. Their transactions cross workers, which is correct, but can
-	// be many times slower than a single worker.
+	// With more than one processor or worker, every Concern, index and unique field needs a partition key. List the
+	// exceptions here, or write `[all]`. Their transactions are correct, but can be many times slower.
 	WithoutPartitionKey []string `protobuf:"bytes,22,rep,name=without_partition_key,json=withoutPartitionKey" json:"without_partition_key,omitempty"`
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
@@ -319,15 +316,13 @@ func (x *File) GetWithoutPartitionKey() []string {
 // Kafka configures the connection to the brokers.
 type Kafka struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Comma-separated host:port addresses of the brokers. May be omitted if an environment variable,
-	// a flag or the embedded broker supplies them.
+	// Addresses of the brokers, as host:port, separated by commas.
 	Bootstrap *string   `protobuf:"bytes,1,opt,name=bootstrap" json:"bootstrap,omitempty"`
 	Security  *Security `protobuf:"bytes,2,opt,name=security" json:"security,omitempty"`
 	// Additional librdkafka settings for every client.
 	Extra map[string]string `protobuf:"bytes,3,rep,name=extra" json:"extra,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Size of the largest message that the brokers accept. It becomes the max.message.bytes of every
-	// topic. A transaction may have 20% of this size when it is submitted, and an instance 10%.
-	// Lowering it requires that all processes are stopped.
+	// Size of the largest message that the brokers accept. A request may take 20% of it, and an instance 10%. Stop
+	// all processes before you lower it.
 	MaxMessageBytes *string `protobuf:"bytes,4,opt,name=max_message_bytes,json=maxMessageBytes,def=10MiB" json:"max_message_bytes,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -408,8 +403,7 @@ type Security struct {
 	Key *string `protobuf:"bytes,3,opt,name=key" json:"key,omitempty"`
 	// SASL user name, or the client ID for `token_url`.
 	Username *string `protobuf:"bytes,4,opt,name=username" json:"username,omitempty"`
-	// File with the SASL password or the client secret. Alternatively, set RKCY_KAFKA_PASSWORD; the
-	// platform file never contains the password.
+	// File with the SASL password or the client secret. Alternatively, set RKCY_KAFKA_PASSWORD.
 	PasswordFile *string `protobuf:"bytes,5,opt,name=password_file,json=passwordFile" json:"password_file,omitempty"`
 	// SCRAM-SHA-512 (default), SCRAM-SHA-256, PLAIN or OAUTHBEARER. OAUTHBEARER gets its tokens from
 	// `token_url` or, without one, from the application's KafkaToken function.
@@ -521,15 +515,15 @@ func (x *Security) GetExtensions() map[string]string {
 type Concern struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
-	// Number of partitions of the Concern's topics, and so the maximum number of workers that can
-	// share its load. If it is omitted, a published Concern keeps its number.
+	// Number of partitions of the Concern's topics. At most this many workers can share its load. If you omit it, an
+	// existing Concern keeps its partitions.
 	Partitions *int32     `protobuf:"varint,2,opt,name=partitions,def=1" json:"partitions,omitempty"`
 	Retention  *Retention `protobuf:"bytes,3,opt,name=retention" json:"retention,omitempty"`
-	// Fills the cache with the Concern's instances in the background, until it reaches
-	// `processor.cache_bytes`. Turn it off for a large table whose old rows are rarely used. Applies to
-	// active processors and standbys, and to the Concern's indexes unless they are listed separately.
+	// Processors and standbys load the Concern's instances in the background, until the cache is full. Turn it off
+	// for a large table whose old rows are rarely used. The Concern's indexes inherit this setting unless they have
+	// their own entries.
 	Preload *bool `protobuf:"varint,8,opt,name=preload,def=1" json:"preload,omitempty"`
-	// Limits for those of the Concern's external commands that the default does not suit.
+	// Overrides the default limits of the Concern's external commands.
 	ExternalCommands []*ExternalCommand `protobuf:"bytes,9,rep,name=external_commands,json=externalCommands" json:"external_commands,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -611,8 +605,7 @@ type ExternalCommand struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The command's name, such as Charge.
 	Name *string `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
-	// Maximum number of concurrent calls per processor. Further calls wait in a queue. The default
-	// allows 500 calls per second to a service that takes 2 s.
+	// Maximum number of concurrent calls per processor. Further calls wait in a queue.
 	MaxCalls      *int32 `protobuf:"varint,2,opt,name=max_calls,json=maxCalls,def=1000" json:"max_calls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -670,11 +663,10 @@ func (x *ExternalCommand) GetMaxCalls() int32 {
 // Retention sets the retention periods of a Concern's topics.
 type Retention struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Retention of the change feed, and so the maximum age of a backup that can catch up. Changes that
-	// a storage target or a change handler still needs are kept longer. Processed requests and markers
-	// are kept for the same time, but at most for 7 days.
+	// How long Kafka keeps committed changes. An older backup cannot catch up. Changes are kept longer if a database
+	// or a change handler still needs them. The process topic has the same retention, up to 7 days.
 	Storage *string `protobuf:"bytes,2,opt,name=storage,def=7d" json:"storage,omitempty"`
-	// Retention of dead letters.
+	// How long Kafka keeps dead letters.
 	DeadLetter    *string `protobuf:"bytes,3,opt,name=dead_letter,json=deadLetter,def=30d" json:"dead_letter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -734,15 +726,15 @@ func (x *Retention) GetDeadLetter() string {
 type Storage struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Targets []*Target              `protobuf:"bytes,1,rep,name=targets" json:"targets,omitempty"`
-	// How long the databases keep the history of ended transactions. 0s turns the history off. Any other value that is
-	// shorter than idempotency_window has the effect of that window.
+	// How long the databases keep the history of transactions. It is kept for at least `idempotency_window`, unless
+	// you turn it off with 0s.
 	History *string `protobuf:"bytes,2,opt,name=history,def=30d" json:"history,omitempty"`
-	// Keep the payload and the result of every call in the history. By default, they are kept only for transactions that
-	// fail. The request, the response and the names of the calls are always kept.
+	// The history keeps the payload and the result of every call. By default, it keeps them only for failed
+	// transactions.
 	TraceCalls *bool `protobuf:"varint,3,opt,name=trace_calls,json=traceCalls" json:"trace_calls,omitempty"`
-	// Slow down new writes while the primary database is working, but falls more than about three seconds behind. Without
-	// this, writes keep their speed until `processor.cache_bytes` is full, but lists fail once the database lags by ten
-	// seconds. A change takes effect when the storage workers restart.
+	// Slows down new writes when the primary database is working but lags by more than about 3 s. If you turn it off,
+	// writes keep their speed until the cache is full, and lists fail once the lag reaches 10 s. A change takes
+	// effect when the storage workers restart.
 	FlowControl   *bool `protobuf:"varint,4,opt,name=flow_control,json=flowControl,def=1" json:"flow_control,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -816,9 +808,7 @@ func (x *Storage) GetFlowControl() bool {
 type Target struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
-	// Connection string: postgres://user:password@host:port/database, or host=… port=… user=…
-	// dbname=…. May be omitted if an environment variable, a flag or the embedded database supplies
-	// it.
+	// PostgreSQL connection string, such as postgres://user:password@host:port/database.
 	Dsn *string `protobuf:"bytes,3,opt,name=dsn" json:"dsn,omitempty"`
 	// Exactly one target is the primary. Processors read from it on a cache miss.
 	Role          *string `protobuf:"bytes,4,opt,name=role,def=primary" json:"role,omitempty"`
@@ -891,12 +881,11 @@ type Edge struct {
 	Grpc *string `protobuf:"bytes,3,opt,name=grpc,def=127.0.0.1:11371" json:"grpc,omitempty"`
 	// Maximum number of concurrent requests per edge. Further requests are rejected.
 	MaxInFlight *int32 `protobuf:"varint,5,opt,name=max_in_flight,json=maxInFlight,def=4096" json:"max_in_flight,omitempty"`
-	// Origins from which browsers may make cross-origin requests, as scheme://host[:port], or "*" for
-	// any. If the edge listens on loopback without authentication, a request's Host header must also
-	// name one of these hosts or the local machine.
+	// Origins whose pages may call the edge, as scheme://host[:port], or "*" for any. An edge on loopback without
+	// authentication answers only requests for these hosts or for the local machine.
 	AllowedOrigins []string `protobuf:"bytes,7,rep,name=allowed_origins,json=allowedOrigins" json:"allowed_origins,omitempty"`
-	// Proxies whose X-Forwarded-For header is trusted, as addresses or CIDR ranges such as
-	// 10.0.0.0/8. Each must set that header, so never list a TCP load balancer.
+	// Addresses or CIDR ranges of the proxies whose X-Forwarded-For header is trusted. Each must set that header, so
+	// never list a TCP load balancer.
 	TrustedProxies []string `protobuf:"bytes,8,rep,name=trusted_proxies,json=trustedProxies" json:"trusted_proxies,omitempty"`
 	// Enables TLS for the edge and the portal.
 	Tls *Tls `protobuf:"bytes,11,opt,name=tls" json:"tls,omitempty"`
@@ -905,11 +894,10 @@ type Edge struct {
 	Auth *Auth `protobuf:"bytes,12,opt,name=auth" json:"auth,omitempty"`
 	// Per-caller limits. Edges use the published values, not their local file.
 	Callers []*CallerLimit `protobuf:"bytes,14,rep,name=callers" json:"callers,omitempty"`
-	// Serve the admin API on the edge's addresses too. By default only the portal serves it, so that
-	// it can stay on a private network.
+	// The edges serve the admin API too. By default only the portal does, so that it can stay on a private network.
 	AdminApi *bool `protobuf:"varint,15,opt,name=admin_api,json=adminApi" json:"admin_api,omitempty"`
-	// Serve reads by key from the owner's cache, under its lease. If false, each is a transaction, which
-	// waits for Kafka but does not depend on clocks.
+	// A processor answers reads by key from its cache while it holds a lease. If false, each read is a transaction,
+	// which waits for Kafka but does not depend on clocks.
 	LeasedReads   *bool `protobuf:"varint,20,opt,name=leased_reads,json=leasedReads,def=1" json:"leased_reads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1026,20 +1014,19 @@ func (x *Edge) GetLeasedReads() bool {
 // CallerLimit limits a caller's use of each edge.
 type CallerLimit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The caller, as KIND:NAME, where KIND is user (an end user), anonymous, tenant, jwt, key, certificate,
-	// address, schedule or source. "key:*" applies to each caller of that kind, and "*" to each client
-	// other than an end user, signed in or anonymous. Only the most specific matching entry applies. An end user
-	// without an entry has rate 100 and burst 500.
+	// The caller to limit, as KIND:NAME. "key:*" matches every caller of that kind. "*" matches every client except
+	// end users and anonymous users. Only the most specific entry applies.
 	Caller *string `protobuf:"bytes,1,opt,name=caller" json:"caller,omitempty"`
-	// Maximum requests per second. Default: unlimited.
+	// Maximum number of requests per second. If an entry omits it, the rate is unlimited.
 	Rate *int32 `protobuf:"varint,2,opt,name=rate" json:"rate,omitempty"`
 	// Maximum number of requests in a burst. Default: the value of `rate`.
 	Burst *int32 `protobuf:"varint,3,opt,name=burst" json:"burst,omitempty"`
-	// Percentage that the caller may use of what other callers leave free, of each of an edge's concurrent requests,
-	// WebSockets, subscriptions and memory. Default: 5 for an end user, 2 for an anonymous one, and otherwise 100.
+	// Limits how much of an edge one caller can occupy, as a percentage of what is still free. It applies to
+	// requests, WebSockets, subscriptions and memory. Default: 5 for an end user, 2 for an anonymous user, and 100
+	// for others.
 	Share *int32 `protobuf:"varint,4,opt,name=share" json:"share,omitempty"`
-	// For end users and anonymous users: the milliseconds of work that the caller may cause per second, at each
-	// edge and at each processor. It can save up for 20 seconds. 0 means no limit.
+	// Milliseconds of work that an end user or anonymous user may cause per second, at each edge and each processor.
+	// Up to 20 seconds of unused budget carry over. 0 means no limit.
 	BudgetMs      *int32 `protobuf:"varint,6,opt,name=budget_ms,json=budgetMs,def=100" json:"budget_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1237,24 +1224,23 @@ func (x *Auth) GetIssuers() []*Issuer {
 // Issuer is an identity provider.
 type Issuer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The issuer's URL, exactly as in the claim `iss` of its tokens. Its keys are found there, by OpenID
-	// Connect discovery.
+	// The issuer's URL, exactly as in the claim `iss` of its tokens. The edge finds its keys by OpenID Connect
+	// discovery.
 	Url *string `protobuf:"bytes,1,opt,name=url" json:"url,omitempty"`
-	// Qualifies the issuer's subjects and tenants: a user is NAME, a vertical bar, and the claim `sub`.
-	// Owner fields store that text, so never change the name. Default: the value of `url`.
+	// The prefix of the names of this issuer's users and tenants: a user is called `NAME|SUB`. Owner fields store
+	// these names, so never change it. Default: the value of `url`.
 	Name *string `protobuf:"bytes,2,opt,name=name" json:"name,omitempty"`
 	// The audience that a token must name. Default: the platform's name and environment, as in rpg.prod.
 	Audience *string `protobuf:"bytes,3,opt,name=audience" json:"audience,omitempty"`
 	// File or https URL with the key set, for an issuer that does not support discovery.
 	Jwks *string `protobuf:"bytes,4,opt,name=jwks" json:"jwks,omitempty"`
-	// Dotted path of the claim that contains the role. A token without a role identifies an end user.
-	// Default: role if `roles` is set; with neither, the issuer cannot grant a role.
+	// Dotted path of the claim that contains the role. It defaults to `role` if `roles` is set. A token without a
+	// role identifies an end user. If neither setting is present, all of the issuer's tokens do.
 	RoleClaim *string `protobuf:"bytes,5,opt,name=role_claim,json=roleClaim" json:"role_claim,omitempty"`
-	// Maps values of the role claim to roles. If it is set, no other value grants a role. Default: the
-	// names of the roles themselves.
+	// Maps values of the role claim to roles. Other values grant no role. Without this map, the claim must contain
+	// the name of a role.
 	Roles map[string]string `protobuf:"bytes,6,rep,name=roles" json:"roles,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The claim that contains the tenant. All callers of a tenant share its limits in `edge.callers`.
-	// Default: none.
 	TenantClaim   *string `protobuf:"bytes,7,opt,name=tenant_claim,json=tenantClaim" json:"tenant_claim,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1344,9 +1330,8 @@ type Processor struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Maximum size of the instance cache.
 	CacheBytes *string `protobuf:"bytes,1,opt,name=cache_bytes,json=cacheBytes,def=256MiB" json:"cache_bytes,omitempty"`
-	// Number of workers per process, each of which owns a share of the process's partitions. A
-	// transaction within one worker needs no locks and no messages, so use more than one only if
-	// a single worker cannot use all cores.
+	// Number of workers that divide the processor's partitions among them. Transactions between workers need locks
+	// and messages, so add workers only if one cannot keep all cores busy.
 	Workers       *int32 `protobuf:"varint,2,opt,name=workers,def=1" json:"workers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1414,16 +1399,15 @@ type Schedule struct {
 	// The method to call, such as shop.v1.ShopService/MakeReport. It must be a unary method of an
 	// edge service that the submitter role may call.
 	Method *string `protobuf:"bytes,4,opt,name=method" json:"method,omitempty"`
-	// The job to run instead of a method. The schedule's run lasts until the job has ended.
+	// The job to run instead of a method. The run lasts until the job ends.
 	Job *string `protobuf:"bytes,8,opt,name=job" json:"job,omitempty"`
 	// The request message, written like the JSON body of an HTTP request.
 	Request *structpb.Struct `protobuf:"bytes,5,opt,name=request" json:"request,omitempty"`
 	// A field of the request that is set to the run's planned time. It must be a
 	// google.protobuf.Timestamp or a string.
 	TimeField *string `protobuf:"bytes,6,opt,name=time_field,json=timeField" json:"time_field,omitempty"`
-	// How to handle runs that were missed because no edge was running or the previous run had not
-	// ended. "once" runs only the latest missed one, "all" runs all of them, and "skip" drops any
-	// that is more than a minute late.
+	// What to do about runs that were missed because no edge was running, or because the previous run had not ended.
+	// `once` makes up for the latest, `all` makes up for each, and `skip` drops runs that are over a minute late.
 	Missed        *string `protobuf:"bytes,7,opt,name=missed,def=once" json:"missed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1529,8 +1513,8 @@ type Events struct {
 	// URL of a Confluent schema registry, optionally with user:password@. Requires the protobuf
 	// format. Event types are registered there, and each value is prefixed with its schema ID.
 	SchemaRegistry *string `protobuf:"bytes,2,opt,name=schema_registry,json=schemaRegistry" json:"schema_registry,omitempty"`
-	// The topics to which events are published. Topics named by the application's event messages are
-	// added to this list automatically.
+	// Topics that need settings other than the defaults. The topics that your event messages name are added
+	// automatically.
 	Topics        []*EventTopic `protobuf:"bytes,3,rep,name=topics" json:"topics,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1598,7 +1582,7 @@ type EventTopic struct {
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
 	// Number of partitions. Events are partitioned by the key of their instance.
 	Partitions *int32 `protobuf:"varint,2,opt,name=partitions,def=4" json:"partitions,omitempty"`
-	// Retention of the events.
+	// How long Kafka keeps the events.
 	Retention     *string `protobuf:"bytes,3,opt,name=retention,def=7d" json:"retention,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1667,14 +1651,11 @@ type Source struct {
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
 	// The topic to read. It must be on the platform's brokers.
 	Topic *string `protobuf:"bytes,2,opt,name=topic" json:"topic,omitempty"`
-	// The method to call with each record, such as shop.v1.ShopService/Deliver. The same rules apply
-	// as for a schedule's method.
+	// The method to call with each record. The rules for a schedule's method apply.
 	Method *string `protobuf:"bytes,3,opt,name=method" json:"method,omitempty"`
-	// Encoding of the request in each record: "json" or binary "protobuf". If a record starts with a
-	// schema registry prefix, the prefix is ignored.
+	// Encoding of the request in each record. A schema registry's prefix is ignored.
 	Format *string `protobuf:"bytes,4,opt,name=format,def=json" json:"format,omitempty"`
-	// Where a new source starts: "earliest" for all existing records, or "latest" for future records
-	// only.
+	// A new source reads all existing records (`earliest`), or only future ones (`latest`).
 	From          *string `protobuf:"bytes,5,opt,name=from" json:"from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
