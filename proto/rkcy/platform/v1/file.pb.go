@@ -1235,7 +1235,7 @@ type Issuer struct {
 	// File or https URL with the key set, for an issuer that does not support discovery.
 	Jwks *string `protobuf:"bytes,4,opt,name=jwks" json:"jwks,omitempty"`
 	// Dotted path of the claim that contains the role. It defaults to `role` if `roles` is set. A token without a
-	// role identifies an end user. If neither setting is present, all of the issuer's tokens do.
+	// role identifies an end user. If you omit both settings, every token identifies an end user.
 	RoleClaim *string `protobuf:"bytes,5,opt,name=role_claim,json=roleClaim" json:"role_claim,omitempty"`
 	// Maps values of the role claim to roles. Other values grant no role. Without this map, the claim must contain
 	// the name of a role.
