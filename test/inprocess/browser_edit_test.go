@@ -108,7 +108,22 @@ func TestBrowserAdminEditsInstances(t *testing.T) {
 	p.fill("id", "copy")
 	p.fill("webhook_secret", "(masked)")
 	p.submit("a copy", `webhook_secret cannot be set to "(masked)"`)
-	p.button("dialog", "Back")
+
+	// A busy browser fires a dialog's close event after the next dialog has opened.
+	dialogs := eval[int](p, `new Promise((done) => {
+		const first = document.querySelector('dialog');
+		first.close();
+		[...document.querySelectorAll('main button')].find((b) => b.textContent.includes('New account')).click();
+		const count = document.querySelectorAll('dialog').length;
+		first.addEventListener('close', () => done(count));
+	})`)
+	if dialogs != 1 {
+		t.Errorf("the page had %d dialogs, want 1", dialogs)
+	}
+	p.visit("#/instances?concern=member")
+	if eval[bool](p, "Boolean(document.querySelector('dialog'))") {
+		t.Fatal("the second dialog is still open on another page")
+	}
 
 	// The parts of a composite key are inputs and columns.
 	for _, user := range []string{"https://login.example/ann", "bob"} {

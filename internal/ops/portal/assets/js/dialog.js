@@ -4,15 +4,22 @@ import { callout, field, toast } from './ui.js';
 import { refresh } from './poll.js';
 
 let opened = null;
-export const isOpen = () => opened !== null;
-export const close = () => opened?.close();
+export const isOpen = () => opened?.open ?? false;
+
+// close removes the dialog at once. The browser fires the close event only with its next frame, and by then another
+// dialog may be open. The browser itself returns the focus to where it was.
+export function close() {
+  opened?.close();
+  opened?.remove();
+  opened = null;
+}
 
 export function dialog(title, body, { wide } = {}) {
   close();
-  const before = document.activeElement;
   // A stray click on the backdrop must not discard a form.
   const onclick = (e) => { if (e.target === el && !el.querySelector('.form')) el.close(); };
-  const el = h('dialog', { class: wide ? 'wide' : '', 'aria-labelledby': 'dialog-title', onclose: () => { el.remove(); opened = null; before?.focus?.(); }, onclick },
+  const onclose = () => { if (opened === el) close(); };
+  const el = h('dialog', { class: wide ? 'wide' : '', 'aria-labelledby': 'dialog-title', onclose, onclick },
     h('div', { class: 'dialog' }, h('header', null, h('h2', { id: 'dialog-title' }, title), h('button', { type: 'button', class: 'ghost tiny', 'aria-label': 'Close', onclick: () => el.close() }, icon('cross', 16))),
       h('div', { class: 'content' }, body)));
   document.body.append(el);
