@@ -199,10 +199,11 @@ func formerPrimaryReturns(t *testing.T) {
 	must(current.Promote(t.Context()))
 
 	// The worker has missed the failover, so only the comparison with the current primary can reveal it.
+	// The edge starts first, because it would refuse a database that is still new while a worker writes to another.
 	w.launch("processor", processor).await()
+	w.edge = w.launch("edge", edger, only(current.Server)).await()
 	worker := w.launch("unaware", storer).await()
 	only(current.Server)(&w.site)
-	w.edge = w.launch("edge", edger).await()
 	defer w.write()()
 	w.awaitPage("database_not_advancing")
 	w.awaitStatus("database_not_advancing")
