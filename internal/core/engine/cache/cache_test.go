@@ -73,6 +73,17 @@ func TestDirectReadsKeepAnInstanceCached(t *testing.T) {
 	wantKeys(t, c, []*Table{table}, "")
 }
 
+func TestDirectReadUsesAPreloadedInstance(t *testing.T) {
+	c, table := New(3*SizeOf("a", instance(1))), newTable()
+	c.Attach(table)
+	for _, key := range strings.Fields("a b c") {
+		table.Preload(key, instance(1))
+	}
+	table.View().Read("b", &Barrier{})
+	table.DropPreloaded()
+	wantKeys(t, c, []*Table{table}, "b")
+}
+
 func TestRestoredTablesAreEvictedInOrderOfFlush(t *testing.T) {
 	c, tables := New(0), []*Table{newTable(), newTable()}
 	for i, keys := range []string{"a b a b c", "d e"} {

@@ -155,14 +155,16 @@ func (t *Table) Preload(key string, instance *rkcyv1.Instance) {
 	}
 }
 
-// DropUnused evicts the preloaded instances that nothing has used, until it has freed the given number of bytes. It
-// returns the number that it has freed.
+// DropUnused evicts the preloaded instances that no transaction or direct read has used, until it has freed the given
+// number of bytes. It returns the number that it has freed.
 func (t *Table) DropUnused(bytes int64) (freed int64) {
 	before := t.bytes
 	// Unused instances are the oldest of the list, so the first used one ends the search.
 	for id := t.entries.oldest(lruList); id != lruList && t.entries.at(id).used == 0 && before-t.bytes < bytes; {
 		next := t.entries.at(id).newer
-		t.evict(id)
+		if !t.promoteIfRead(id) {
+			t.evict(id)
+		}
 		id = next
 	}
 	t.compact()
