@@ -55,7 +55,7 @@ func TestDrillSagaResumesAfterKafkaIsLost(t *testing.T) {
 		t.Errorf("the clone has %d pending transactions, want 0 (%v)", n, err)
 	}
 
-	d.runRecover("--yes").want(t, 0, "running sagas: 1", "paused until you resume it: partition "+paused)
+	d.runRecover("--yes").want(t, 0, "running sagas and pending retries: 1", "paused until you resume it: partition "+paused)
 	d.command("platform", "resume", "character", paused, "--reason", "drill").want(t, 0)
 	p = d.start()
 	if _, err := p.client().TradeSaga(keyed, request); err != nil {
