@@ -555,9 +555,10 @@ func (cl *simCluster) newEngine() *Engine {
 }
 
 // turnMs returns Config.turnMs. Expiry would hide a turn that is never ended, or a deadlock among turns, so half of the runs
-// do without. A repartitioning relies on it, because it drops the markers for retired partitions.
+// do without. A repartitioning relies on it, because it drops the markers for retired partitions. So does a clock that
+// is set back, because accepted work then keeps its turn while it waits for its start time again.
 func (cl *simCluster) turnMs() int64 {
-	if cl.endlessTurns && !cl.sim.moving.on && !cl.sim.table {
+	if cl.endlessTurns && !cl.sim.moving.on && !cl.sim.table && cl.sim.env.maxSkew == 0 {
 		return 1 << 50
 	}
 	return 0
