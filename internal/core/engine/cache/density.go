@@ -71,7 +71,7 @@ func (t *Table) MakeRoom(bytes int64) bool {
 			return false
 		}
 		freed := donor.DropUnused(c.bytes + bytes - c.limit)
-		if freed == 0 { // its unused instances may all be retained
+		if freed == 0 && donor.hasUnused() { // its unused instances are all retained
 			return false
 		}
 	}

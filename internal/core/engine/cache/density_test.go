@@ -99,3 +99,14 @@ func TestPreloadDisplacesNoUsedInstance(t *testing.T) {
 		t.Errorf("the tables have %d and %d instances, want 900 and 100", used.Len(), late.Len())
 	}
 }
+
+func TestMakeRoomSkipsATableThatDirectReadsHaveUsed(t *testing.T) {
+	c := New(rowBytes(100))
+	read, unused := preloadedTable(c, 60), preloadedTable(c, 40)
+	for n := range 60 {
+		read.View().Read(numberedKey(n), &Barrier{})
+	}
+	if late := preloadedTable(c, 1); late.Len() != 1 || read.Len() != 60 || unused.Len() != 39 {
+		t.Errorf("the tables have %d, %d and %d instances, want 60, 39 and 1", read.Len(), unused.Len(), late.Len())
+	}
+}
