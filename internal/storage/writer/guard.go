@@ -123,7 +123,7 @@ func (g *Guard) checkNew(ctx context.Context, target string) error {
 	if err := g.Poll(ctx); err != nil {
 		return err
 	}
-	if g.failing.Load() || g.Position().Log != (storageapi.Log{}) {
+	if g.Position().Log != (storageapi.Log{}) { // a failed poll leaves the position as it was
 		return nil
 	}
 	return errOtherDatabase
