@@ -13,7 +13,8 @@ const (
 	ReplayedKey = "idempotent-replayed"
 	// OutcomeKey is a trailer of a failed unary call to the gRPC address. "recorded" means that the error is the outcome
 	// of all calls with its idempotency key. "rejected" means that this call has had no effect, and that gRPC has made
-	// no earlier attempt at it. Without the trailer, the request may have taken effect.
+	// no earlier attempt at it. "committed" means that the request has taken effect, but that its response is lost.
+	// Without the trailer, the request may have taken effect.
 	OutcomeKey = "rkcy-outcome"
 	// ExplainKey is a request header. If it is "true", the transaction runs and is rolled back. Its calls
 	// and their results are returned as the message of an ABORTED status with the reason errreason.Explained.

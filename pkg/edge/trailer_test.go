@@ -24,6 +24,7 @@ func TestTrailersGuideRetryPolicyOfGRPC(t *testing.T) {
 	lost := txn.Errorf(errcode.Unavailable, "lost").With(errdetail.Outcome, errdetail.OutcomeUnknown)
 	denied := txn.Errorf(errcode.PermissionDenied, "denied")
 	closed := txn.Errorf(errcode.Unavailable, "closed").With(errdetail.NoRetry, "true").With(errdetail.TxnID, "1")
+	kept := txn.Errorf(errcode.FailedPrecondition, "kept").With(errdetail.Outcome, errdetail.OutcomeKept).With(errdetail.TxnID, "1")
 	for _, c := range []struct {
 		attempts []error
 		outcome  []string
@@ -32,6 +33,7 @@ func TestTrailersGuideRetryPolicyOfGRPC(t *testing.T) {
 		{attempts: []error{denied}, outcome: []string{"rejected"}},
 		{attempts: []error{lost, denied}},
 		{attempts: []error{lost, closed}, outcome: []string{"recorded"}},
+		{attempts: []error{lost, kept}},          // a method cannot claim a commit
 		{attempts: []error{lost}, keyless: true}, // a second attempt could double the effect
 	} {
 		var attempts atomic.Int32

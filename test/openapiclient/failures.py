@@ -3,7 +3,7 @@ import sys
 
 import grpc
 
-from retry import RETRY_POLICY, UnknownOutcome, call, channel_options
+from retry import RETRY_POLICY, Committed, UnknownOutcome, call, channel_options
 
 RETRY_POLICY.update(maxAttempts=3, initialBackoff="0.02s")  # grpcio hangs if a pause rounds to 0 ms
 for argument in sys.argv[1:]:
@@ -15,5 +15,7 @@ for argument in sys.argv[1:]:
             print("outcome", 0)
         except grpc.RpcError as e:
             print("outcome", e.code().value[0])
+        except Committed:
+            print("outcome committed")
         except UnknownOutcome as e:
             print("outcome unknown", e.args[0])

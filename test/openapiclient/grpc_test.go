@@ -38,6 +38,7 @@ type failure struct {
 	Attempts          []attempt
 	Code              codes.Code
 	Unknown           bool
+	Committed         string
 }
 
 type attempt struct {
@@ -151,6 +152,9 @@ func TestGRPCRecipeAgainstSharedFailures(t *testing.T) {
 		want := fmt.Sprint(int(e.Code))
 		if e.Unknown || slices.Contains(cautious, e.Name) {
 			want = "unknown " + keys[0]
+		}
+		if e.Committed != "" {
+			want = "committed"
 		}
 		if got := outcomes[i][1]; got != want {
 			t.Errorf("%s: the outcome is %q, want %q", e.Name, got, want)

@@ -13,6 +13,10 @@ class UnknownOutcome(Exception):
     """The request may have taken effect. Its argument is the key with which to repeat it."""
 
 
+class Committed(Exception):
+    """The request has taken effect, but its response is lost. Do not repeat it, and do not report a failure."""
+
+
 def channel_options():
     config = {"loadBalancingConfig": [{"round_robin": {}}], "methodConfig": [{"name": [{}], "retryPolicy": RETRY_POLICY}]}
     return [("grpc.service_config", json.dumps(config))]
@@ -29,6 +33,9 @@ def call(method, request, key=None, timeout=30, metadata=()):
     try:
         return method(request, metadata=[("idempotency-key", key), *metadata], timeout=timeout)
     except grpc.RpcError as e:
-        if dict(e.trailing_metadata() or ()).get("rkcy-outcome") in definite:
+        outcome = dict(e.trailing_metadata() or ()).get("rkcy-outcome")
+        if outcome == "committed":
+            raise Committed(key) from e
+        if outcome in definite:
             raise
         raise UnknownOutcome(key) from e

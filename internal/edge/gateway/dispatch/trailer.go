@@ -40,6 +40,8 @@ func FailureTrailer(header metadata.MD, st *status.Status) metadata.MD {
 	// gRPC hides the earlier attempts from its caller, and one of them may have taken effect.
 	firstAttempt := len(header[previousAttemptsKey]) == 0
 	switch {
+	case outcome.IsCommitted(st):
+		trailer.Set(OutcomeKey, "committed")
 	case outcome.IsRecorded(st):
 		trailer.Set(OutcomeKey, "recorded")
 	case firstAttempt && !outcome.LeavesDoubt(st):
