@@ -87,6 +87,7 @@ func launchNode(t testing.TB, cfg node.Config) (n *node.Node, stop func(), ended
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.NewTextHandler(t.Output(), nil))
 	}
+	cfg.Platform = cfg.Platform.Clone() // tests edit their file while the node reads it
 	if n, err = node.New(cfg.WithTestTimeouts()); err != nil {
 		return nil, nil, nil, err
 	}
