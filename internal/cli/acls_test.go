@@ -199,7 +199,9 @@ func (g *guardedKafka) denied(since int) (lines []string, now int) {
 		g.t.Fatal(err)
 	}
 	for line := range strings.Lines(string(raw[since:])) {
-		if strings.Contains(line, "is Denied") {
+		// Kafka also logs a denial when Admin.Machines only asks whether it may describe the cluster.
+		isProbe := strings.Contains(line, "Cluster:LITERAL:kafka-cluster for request = Metadata")
+		if strings.Contains(line, "is Denied") && !isProbe {
 			lines = append(lines, strings.TrimSpace(line))
 		}
 	}

@@ -120,7 +120,8 @@ func (a *Admin) Machines(ctx context.Context) (Machines, error) {
 
 // describeMachines uses franz-go, since librdkafka lacks the requests.
 func (a *Admin) describeMachines(ctx context.Context) (Machines, error) {
-	// Ask for the permissions first, or the brokers would log a denial for each check of the platform's health.
+	// Ask for the permissions first. That logs one denial if they are missing, whereas the requests below would each
+	// log one, and fail.
 	cluster, err := askController(ctx, a, func(ctx context.Context) (kafka.DescribeClusterResult, error) {
 		return a.a.DescribeCluster(ctx, kafka.SetAdminRequestTimeout(timeout(ctx)), kafka.SetAdminOptionIncludeAuthorizedOperations(true))
 	})
