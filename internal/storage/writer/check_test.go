@@ -189,19 +189,6 @@ func TestRecoveredLogRefusesEmptyDatabase(t *testing.T) {
 	}
 }
 
-// unreachableTarget cannot report its position while down is set.
-type unreachableTarget struct {
-	storageapi.Target
-	down bool
-}
-
-func (u *unreachableTarget) Position(ctx context.Context) (storageapi.Position, error) {
-	if u.down {
-		return storageapi.Position{}, errors.New("connection refused")
-	}
-	return u.Target.Position(ctx)
-}
-
 func TestNewDatabaseIsRefusedOnlyWhileAnotherIsWritten(t *testing.T) {
 	r := newRig(t, 1)
 	poll := func(target storageapi.Target) *writer.Guard {
@@ -225,9 +212,8 @@ func TestNewDatabaseIsRefusedOnlyWhileAnotherIsWritten(t *testing.T) {
 	if err := other.CheckNew(t.Context(), r.targetName, 0); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Errorf("a second database: got %v, want FAILED_PRECONDITION", err)
 	}
-	lost := &unreachableTarget{Target: memory(r)}
-	unsure := poll(lost)
-	lost.down = true
+	unsure := poll(memory(r))
+	unsure.Target = unreachable{}
 	if err := unsure.CheckNew(t.Context(), r.targetName, 0); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Errorf("a second database that fails during the check: got %v, want FAILED_PRECONDITION", err)
 	}
