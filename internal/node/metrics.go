@@ -36,7 +36,7 @@ func (n *Node) monitorConfig(router *topology.Router) monitor.Config {
 	return cfg
 }
 
-// otherProblems returns the problems of certificates, of authentication, and of the sources that the node's edge reads.
+// otherProblems returns the problems of certificates, of authentication, of mail, and of the edge's sources.
 func (n *Node) otherProblems() (problems []*rkcyv1.Problem) {
 	for _, c := range n.certificates {
 		problems = append(problems, c.problems(time.Now())...)
@@ -53,6 +53,7 @@ func (n *Node) otherProblems() (problems []*rkcyv1.Problem) {
 		p.SinceMs = quantity.FloorUnixMs(f.Since)
 		problems = append(problems, p)
 	}
+	problems = append(problems, n.cfg.mailProblems()...)
 	if n.edge == nil {
 		return problems
 	}

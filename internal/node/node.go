@@ -47,6 +47,9 @@ func New(cfg Config) (*Node, error) {
 	if err := kafka.CheckClient(); err != nil {
 		return nil, err
 	}
+	if err := cfg.openMail(); err != nil {
+		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
+	}
 	p, err := newProcess(cfg)
 	if err != nil {
 		return nil, err
@@ -264,6 +267,9 @@ func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Mo
 	}
 	if roles.Processor || roles.Storage || roles.Admin {
 		c.supervise(core, "maintenance", func(ctx context.Context) error { return n.runMaintenance(ctx, router) })
+	}
+	if sender := n.cfg.mailSender(); sender != nil {
+		c.Go(func() { sender.Run(core) })
 	}
 	c.supervise(core, "problem monitor", m.WatchProblems)
 	if roles.Processor || roles.Storage {

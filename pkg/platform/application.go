@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/rocketcycle/rocketcycle/pkg/job"
+	"github.com/rocketcycle/rocketcycle/pkg/mail"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -37,6 +38,9 @@ type Application struct {
 	// Services lists the gRPC services that the edge serves, with their functions. The edge role
 	// requires at least one.
 	Services []Service
+	// Mail, if set, is the sender of the application's mail, usually from mail.FromEnv. Each process checks its settings at
+	// startup, and "status" reports its failures. accounts.Add sets it if it is nil.
+	Mail *mail.Sender
 	// CheckCall, if set, can refuse a call at the edge by returning a txn.Error, for example to ban a user. It must not
 	// block. See edge.Config.CheckCall.
 	CheckCall func(caller txn.Caller, method string) error

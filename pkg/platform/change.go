@@ -55,7 +55,7 @@ type Change[M proto.Message] struct {
 //		if c.After.GetState() != shopv1.State_PAID || c.Before.GetState() == shopv1.State_PAID {
 //			return nil
 //		}
-//		return mailer.Send(ctx, c.ID, c.After.GetEmail(), "Thank you")
+//		return sender.Send(ctx, mail.Message{ID: c.ID, To: c.After.GetEmail(), Subject: "Thank you"})
 //	})
 //
 // The function is called in order for each instance, and concurrently for different instances. If

@@ -62,6 +62,8 @@ var (
 	RequestsFailing   = declare("requests_failing", Critical)
 	Unauthenticated   = declare("unauthenticated", Warning)
 	IssuerKeys        = declare("issuer_keys", Critical)
+	MailFailing       = declare("mail_failing", Error)
+	MailRefused       = declare("mail_refused", Warning)
 	EdgeShedding      = declare("edge_shedding", Error)
 	ProcessorShedding = declare("processor_shedding", Error)
 	RequestsPaused    = declare("requests_paused", Error)
