@@ -1,11 +1,13 @@
 import { Code } from "@connectrpc/connect";
-import { EdgeClient } from "./client.js";
+import { EdgeClient, networks } from "./client.js";
 import type { Config } from "./config.js";
 import { Edges, notify } from "./edges.js";
 import {
-  attemptError, type EdgeError, fromJSON, isTemporary, leavesDoubt, localError, UnknownOutcomeError, userChangedError,
+  attemptError, type EdgeError, fromJSON, isTemporary, leavesDoubt, localError, NotSentError, UnknownOutcomeError,
+  userChangedError,
 } from "./errors.js";
 import { Scope } from "./scope.js";
+import { type AccountOptions, type AccountResult, optionsOf, type Reply, resultOf, type User, userOf } from "./user.js";
 
 /** sharedName names the lock and the channel that the tabs of an origin share, as they share the login's cookie. */
 const sharedName = "rkcy-login";
@@ -17,22 +19,15 @@ const logoutKey = "rkcy-logout";
 const maxLoadingMs = 5_000;
 
 /** repeatable lists the routes that can be sent again after a lost response. */
-const repeatable = ["login", "logout", "send-confirmation", "send-reset"];
+const repeatable = ["login", "logout", "options", "provider-start", "send-confirmation", "send-reset"];
+
+/** ending lists the routes that remove the login's cookie. */
+const ending = ["logout", "delete-account"];
 
 /** AccountsConfig configures Accounts and its clients. */
 export interface AccountsConfig extends Omit<Config, "urls" | "token"> {
   /** The edge's base URL. The default is the page's origin, and an edge accepts the login's cookies from no other. */
   url?: string;
-}
-
-/** User describes an account. */
-export interface User {
-  /** The user's name in owner fields. It never changes. */
-  readonly id: string;
-  /** One of `email` and `name` may be empty. */
-  readonly email: string;
-  readonly name: string;
-  readonly emailConfirmed: boolean;
 }
 
 /** LoginSnapshot tells who is logged in at one time. It never changes. */
@@ -47,17 +42,14 @@ export interface LoginSnapshot {
   readonly edge: EdgeClient;
 }
 
-/** Reply is the body of a success. It has no fields if the route returns no login. */
-interface Reply {
-  user?: { id: string; email: string; name: string; email_confirmed: boolean };
-  access_token?: string;
-}
-
 /**
  * Accounts is a page's side of the Go package accounts. It restores the login after a reload, renews its token, and
  * follows the logins and logouts of other tabs. Create one per page, outside of React.
  *
  * Its methods throw an EdgeError whose `rawMessage` is fit for the user. They do not wait for the client's writes.
+ *
+ * A method that changes the account takes the current password. For a user without one, pass "". It then fails with the
+ * reason REAUTHENTICATE unless the user has just signed in, so offer `signInWith` again.
  */
 export class Accounts {
   readonly #config: Config;
@@ -78,6 +70,7 @@ export class Accounts {
   #repeating: Scope | undefined;
   /** Stands in for the item `logoutKey` if the page cannot use localStorage. */
   #unstoredLogout = false;
+  #options: Promise<AccountOptions> | undefined;
 
   /** Starts to restore the login. */
   constructor({ url = location.origin, ...config }: AccountsConfig = {}) {
@@ -99,13 +92,50 @@ export class Accounts {
     return () => void this.#listeners.delete(listener);
   };
 
-  /** Creates an account with an address, a name or both, and logs in. `details` goes to the application's OnSignUp. */
-  signUp({ email, name, password, details }: { email?: string; name?: string; password: string; details?: Record<string, string> }): Promise<void> {
-    return this.#change("signup", { email, name, password, details });
+  /** Returns the application's ways of signing up and in. It waits for as long as no edge answers. */
+  options(): Promise<AccountOptions> {
+    this.#options ??= this.#call("options", {}, undefined, 0).then(optionsOf, (error: unknown) => {
+      this.#options = undefined;
+      throw error;
+    });
+    return this.#options;
   }
 
-  logIn(emailOrName: string, password: string): Promise<void> {
-    return this.#change("login", { email: emailOrName, password });
+  /**
+   * Signs up. With an address, it only mails a link that ends in #confirm=TOKEN, and `confirm` creates the account. With
+   * just a name, it creates the account and logs in. `details` goes to the application's OnSignUp.
+   */
+  async signUp(
+    { email, name, password, details }: { email?: string; name?: string; password: string; details?: Record<string, string> },
+  ): Promise<AccountResult> {
+    return resultOf(await this.#change("signup", { email, name, password, details }));
+  }
+
+  async logIn(emailOrName: string, password: string): Promise<void> {
+    await this.#change("login", { email: emailOrName, password });
+  }
+
+  /**
+   * Leaves the page for an identity provider, which signs the user up or in. The browser comes back with #provider=TOKEN,
+   * which the page passes to `finishProvider`.
+   */
+  signInWith(provider: string, { details }: { details?: Record<string, string> } = {}): Promise<void> {
+    return this.#visitProvider({ provider, details });
+  }
+
+  /** Like `signInWith`, but adds the provider to the account that is logged in. */
+  connect(password: string, provider: string): Promise<void> {
+    return this.#visitProvider({ password, provider, link: true });
+  }
+
+  /** Completes `signInWith` or `connect`. A token works once. */
+  async finishProvider(token: string): Promise<AccountResult> {
+    return resultOf(await this.#change("provider-finish", { token }));
+  }
+
+  /** Removes a provider from the account, unless the user would have no other way to log in. */
+  async disconnect(password: string, provider: string): Promise<void> {
+    await this.#change("provider-unlink", { password, provider });
   }
 
   /**
@@ -114,7 +144,7 @@ export class Accounts {
    *
    * With `everywhere`, it ends all of the user's logins. That needs an edge, so the user stays logged in until one has answered.
    */
-  logOut({ everywhere = false } = {}): Promise<void> {
+  async logOut({ everywhere = false } = {}): Promise<void> {
     const done = this.#change("logout", { everywhere });
     if (!everywhere) {
       this.#owesLogout = true;
@@ -122,16 +152,26 @@ export class Accounts {
       this.#adopt({});
       this.#tabs.postMessage(undefined);
     }
-    return done;
+    await done;
   }
 
-  /** Changes the password, and ends the user's logins in other browsers. */
-  changePassword(password: string, newPassword: string): Promise<void> {
-    return this.#change("change-password", { password, new_password: newPassword });
+  /** Sets the password, and ends the user's logins in other browsers. */
+  async changePassword(password: string, newPassword: string): Promise<void> {
+    await this.#change("change-password", { password, new_password: newPassword });
   }
 
-  deleteAccount(password: string): Promise<void> {
-    return this.#change("delete-account", { password });
+  /** Mails a link that ends in #confirm=TOKEN to a new address, which replaces the old one after `confirm`. */
+  async changeEmail(password: string, newEmail: string): Promise<void> {
+    await this.#change("change-email", { password, new_email: newEmail });
+  }
+
+  /** Changes the name. An empty one removes it. */
+  async changeName(password: string, newName: string): Promise<void> {
+    await this.#change("change-name", { password, new_name: newName });
+  }
+
+  async deleteAccount(password: string): Promise<void> {
+    await this.#change("delete-account", { password });
   }
 
   /** Mails a link that ends in #reset=TOKEN, if the address has an account. */
@@ -140,20 +180,28 @@ export class Accounts {
   }
 
   /** Sets a new password with the token of such a link, and logs in. */
-  reset(token: string, newPassword: string): Promise<void> {
-    return this.#change("reset", { token, new_password: newPassword });
+  async reset(token: string, newPassword: string): Promise<AccountResult> {
+    return resultOf(await this.#change("reset", { token, new_password: newPassword }));
   }
 
-  /** Mails another link that ends in #confirm=TOKEN. A sign-up mails the first. */
+  /** Uses the token of such a link to let this browser log in with the old password, after too many wrong ones. */
+  async unlock(token: string): Promise<void> {
+    await this.#call("unlock", { token });
+  }
+
+  /** Mails a link that ends in #confirm=TOKEN to the user's address, if that is not confirmed. */
   async sendConfirmation(): Promise<void> {
     await this.#call("send-confirmation", {});
   }
 
-  /** Confirms an address with the token of such a link. Its user must be logged in. `user` shows it a moment later. */
-  async confirm(token: string): Promise<void> {
-    await this.#call("confirm", { token });
-    await this.#loaded;
-    this.#askAgain();
+  /**
+   * Confirms an address with the token of a link. After a sign-up, that creates the account and logs in.
+   *
+   * These refusals leave the link valid. PASSWORD_REQUIRED: the sign-up came from another browser, so pass its password.
+   * ALREADY_EXISTS: its name has been taken since, so pass another. NOT_LOGGED_IN: the link's user must log in first.
+   */
+  async confirm(token: string, { password, name }: { password?: string; name?: string } = {}): Promise<AccountResult> {
+    return resultOf(await this.#change("confirm", { token, password, name }));
   }
 
   /** Closes the client, and stops following the login, without ending it. */
@@ -183,6 +231,15 @@ export class Accounts {
     } catch {
       this.#unstoredLogout = owes;
     }
+  }
+
+  async #visitProvider(body: object): Promise<void> {
+    const { url } = await this.#call("provider-start", body);
+    // The URL comes from the provider's metadata. With the scheme "javascript", it would run in this page.
+    if (!url || !/^https?:\/\//.test(url)) {
+      throw localError(Code.FailedPrecondition, "the provider has no valid address");
+    }
+    location.assign(url);
   }
 
   #newClient(): EdgeClient {
@@ -283,24 +340,33 @@ export class Accounts {
     }
   }
 
-  /** Calls a route that replaces or removes the cookie, and tells the other tabs. */
-  async #change(route: string, body: object): Promise<void> {
+  /** Calls a route that may change the user, or replace or remove the cookie, and tells the other tabs. */
+  async #change(route: string, body: object): Promise<Reply> {
     const scope = this.#edges.enter(undefined);
     const repeating = repeatable.includes(route) ? scope : undefined; // any other request must get its only response
     const supersede = (older: Scope | undefined) => older?.end(localError(Code.Canceled, "a later login or logout has replaced this one"));
     supersede(this.#repeating);
     this.#repeating = repeating;
+    const changesCookie = (reply: Reply) => reply.access_token !== undefined || ending.includes(route);
     const change = this.#call(route, body, scope).then((reply) => {
-      this.#owesLogout = false; // before the next holder of the lock would end a new login
+      if (changesCookie(reply)) {
+        this.#owesLogout = false; // before the next holder of the lock would end a new login
+      }
       return reply;
     });
     // Stealing the lock, instead of waiting for it, keeps a refresh that hangs from blocking a login.
     globalThis.navigator?.locks?.request(sharedName, { steal: true }, () => change).catch(() => supersede(repeating));
     try {
       const reply = await change;
-      this.#attempt?.end();
-      this.#adopt(reply);
-      this.#tabs.postMessage(reply.user?.id);
+      const sameLogin = reply.user !== undefined && reply.user.id === this.#snapshot.user?.id;
+      if (changesCookie(reply) || sameLogin) {
+        this.#attempt?.end();
+        this.#adopt(changesCookie(reply) ? reply : { ...reply, access_token: this.#token });
+        this.#tabs.postMessage(reply.user?.id);
+      } else if (reply.user || this.#owesLogout) { // the cookie is not what the page shows
+        this.#askAgain();
+      }
+      return reply;
     } catch (error) {
       if (this.#owesLogout || leavesDoubt(error as EdgeError) || (error as EdgeError).reason === "NOT_LOGGED_IN") {
         this.#askAgain(); // the login may not be the one that the page shows
@@ -310,15 +376,28 @@ export class Accounts {
   }
 
   /** Calls a route until it succeeds, until another attempt would be unsafe or useless, or until the deadline. */
-  async #call(route: string, body: object, scope = this.#edges.enter(undefined)): Promise<Reply> {
+  async #call(
+    route: string,
+    body: object,
+    scope = this.#edges.enter(undefined),
+    timeoutMs = this.#edges.limits.timeoutMs,
+  ): Promise<Reply> {
     const edges = this.#edges;
-    scope.expireIn(edges.limits.timeoutMs);
+    const network = () => networks.get(this.#snapshot.edge);
+    scope.expireIn(timeoutMs);
     try {
+      // Only a request that has been held back is known not to have been sent. The others need not know.
+      if (!repeatable.includes(route) && network()?.isSuspect) {
+        await network()?.reachable(scope).catch((error: EdgeError) => Promise.reject(new NotSentError(error)));
+      }
       for (let failures = 1; ; failures++) {
         try {
           return await scope.wait(this.#post(route, body, scope));
         } catch (thrown) {
           const error = thrown as EdgeError;
+          if (error.code === Code.Unavailable && error.reason === "") { // no edge has answered, so the page may be offline
+            network()?.suspect();
+          }
           if (leavesDoubt(error) && !repeatable.includes(route)) {
             throw new UnknownOutcomeError(error, undefined);
           }
@@ -355,7 +434,7 @@ export class Accounts {
   /** Makes a login, or the lack of one, the current state. */
   #adopt(reply: Reply): void {
     const last = this.#snapshot;
-    const user = reply.user && { id: reply.user.id, email: reply.user.email, name: reply.user.name, emailConfirmed: reply.user.email_confirmed };
+    const user = userOf(reply);
     this.#token = reply.access_token;
     if (this.#lifetime.error || (!last.loading && JSON.stringify(user) === JSON.stringify(last.user))) {
       return;

@@ -18,6 +18,8 @@ import { Subscriptions } from "./live.js";
 import { Network } from "./network.js";
 import { type Query, queryText } from "./query.js";
 import { type Parts, send } from "./request.js";
+import { fetchRoute, save } from "./route.js";
+import type { Scope } from "./scope.js";
 import { Session } from "./session.js";
 import { type FollowOptions, Streams } from "./streams.js";
 import { Writes } from "./writes.js";
@@ -30,6 +32,9 @@ export interface ListQuery<Desc extends DescMessage> extends Query<Desc> {
   consistency?: Consistency;
 }
 
+/** networks gives Accounts the network of a client, which is no part of its public API. */
+export const networks = new WeakMap<EdgeClient, Network>();
+
 /** EdgeClient calls one or more edges on behalf of one user. It is also a Transport for connect-es. */
 export class EdgeClient implements Transport {
   /** The transactions that `list` reflects. */
@@ -37,6 +42,8 @@ export class EdgeClient implements Transport {
   /** Whether the client is offline, and how many writes are waiting. */
   readonly connection: Connection;
   readonly #edges: Edges;
+  /** It ends when the client is closed. */
+  readonly #lifetime: Scope;
   readonly #parts: Parts;
   readonly #streams: Streams;
   readonly #subscriptions: Subscriptions;
@@ -47,7 +54,9 @@ export class EdgeClient implements Transport {
   /** Creates a client, which connects on first use. Throws a RangeError if the configuration is invalid. */
   constructor(config: Config) {
     this.#edges = new Edges(config);
+    this.#lifetime = this.#edges.enter(undefined);
     const network = new Network(this.#edges);
+    networks.set(this, network);
     const writes = new Writes(config.ordered ?? true, network.connection);
     this.connection = network.connection;
     this.#parts = { edges: this.#edges, network, writes, session: this.session, clock: this.#clock };
@@ -67,6 +76,23 @@ export class EdgeClient implements Transport {
    */
   service<S extends DescService>(service: S): Client<S> {
     return createClient(service, this);
+  }
+
+  /**
+   * Sends a request to one of the application's HTTP routes, such as "/report.csv?month=5", with the user's token. It
+   * waits for the network and renews the token like any call. Unlike the global fetch, it throws an EdgeError for a
+   * status of 400 or more.
+   *
+   * A transfer has no time limit, and neither waits for other writes nor delays them. A request other than GET or HEAD
+   * is not repeated if it may have taken effect, but throws an UnknownOutcomeError.
+   */
+  readonly fetch = (path: string, init: RequestInit = {}): Promise<Response> =>
+    fetchRoute(this.#parts, this.#lifetime.signal, path, init);
+
+  /** Gets a route with `fetch`, and makes the browser save the response under a name, once all of it has arrived. */
+  async download(path: string, name: string, init?: RequestInit): Promise<void> {
+    const response = await this.fetch(path, init);
+    save(await response.blob(), name);
   }
 
   /**

@@ -21,6 +21,8 @@ export interface Edge {
 export class Edges {
   readonly limits: Limits;
   readonly tokens: Tokens;
+  /** Sends a plain request. */
+  readonly fetch: typeof fetch;
   /** Whether calls use the WebSocket too. */
   readonly #sharesCalls: boolean;
   readonly #onRetry: Config["onRetry"];
@@ -40,6 +42,7 @@ export class Edges {
     }
     this.limits = limitsOf(config);
     this.tokens = new Tokens(config.token);
+    this.fetch = (url, init) => (config.fetch ?? globalThis.fetch)(url, init);
     this.#onRetry = config.onRetry;
     this.#sharesCalls = config.webSocket === true && !config.interceptors?.length;
     const fetch = rejectingTokens(config.fetch, this.tokens);

@@ -1,5 +1,5 @@
 export { Code } from "@connectrpc/connect";
-export { Accounts, type AccountsConfig, type LoginSnapshot, type User } from "./accounts.js";
+export { Accounts, type AccountsConfig, type LoginSnapshot } from "./accounts.js";
 export { EdgeClient, type ListQuery } from "./client.js";
 export type { Row } from "./concern.js";
 export type { Config } from "./config.js";
@@ -16,3 +16,5 @@ export type { Filter, OrderBy } from "./query.js";
 export type { Session } from "./session.js";
 export type { FollowOptions } from "./streams.js";
 export type { TokenProvider } from "./tokens.js";
+export type { AccountOptions, AccountResult, User } from "./user.js";
+export type { WriteSnapshot, WriteState } from "./write-tracker.js";

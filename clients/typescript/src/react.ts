@@ -1,14 +1,18 @@
 import type { DescMessage, DescMethodUnary, MessageInitShape, MessageShape } from "@bufbuild/protobuf";
-import { useCallback, useEffect, useMemo, useRef, useSyncExternalStore } from "react";
+import { Code } from "@connectrpc/connect";
+import { useCallback, useEffect, useMemo, useRef, useState, useSyncExternalStore } from "react";
 import type { Accounts, LoginSnapshot } from "./accounts.js";
 import type { EdgeClient } from "./client.js";
 import { type ConnectionSnapshot, idleConnection } from "./connection.js";
+import type { EdgeError } from "./errors.js";
 import { type InstanceSnapshot, loadingInstance } from "./live-instance.js";
 import { type ListSnapshot, type LiveList, type LiveListQuery, loadingList } from "./live-list.js";
 import { loadingQuery, type QuerySnapshot } from "./live-query.js";
 import type { Live, Status } from "./live.js";
 import { queryText } from "./query.js";
 import { snapshot as copy } from "./request.js";
+import type { AccountOptions } from "./user.js";
+import { type WriteSnapshot, WriteTracker } from "./write-tracker.js";
 
 export type { InstanceSnapshot };
 
@@ -18,6 +22,40 @@ export type { InstanceSnapshot };
  */
 export function useLogin(accounts: Accounts): LoginSnapshot {
   return useSyncExternalStore(accounts.subscribe, accounts.snapshot);
+}
+
+/** useAccountOptions returns the application's ways of signing up and in, or undefined until they have arrived. */
+export function useAccountOptions(accounts: Accounts): AccountOptions | undefined {
+  const [options, setOptions] = useState<AccountOptions>();
+  useEffect(() => {
+    accounts.options().then(setOptions, reportUnlessClosed);
+  }, [accounts]);
+  return options;
+}
+
+function reportUnlessClosed(error: EdgeError): void {
+  if (error.code !== Code.Canceled) {
+    console.error(`rocketcycle: cannot get the options of the accounts: ${error.message}`);
+  }
+}
+
+/**
+ * useWrite holds the state of a button or a form. `run` calls `send` with its arguments, and does nothing while `busy` is
+ * true, so a double click acts once. `send` makes a write with `edge`, or with the Accounts that `edge` comes from.
+ *
+ *     const buy = useWrite(edge, (seatId: string) => tickets.buy({ seatId }));
+ *     <button disabled={buy.busy} onClick={() => buy.run(seat.id)}>Buy</button>
+ *     <output>{buy.state === "done" ? `${buy.args?.[0]} is yours.` : buy.message}</output>
+ *
+ * Call it in a component that outlasts the button, or nobody sees the refusal of a seat that has just been sold.
+ */
+export function useWrite<Args extends unknown[], Value>(
+  edge: EdgeClient,
+  send: (...args: Args) => Promise<Value>,
+): WriteSnapshot<Args, Value> & { readonly run: (...args: Args) => void } {
+  const [tracker] = useState(() => new WriteTracker<Args, Value>());
+  const snapshot = useSyncExternalStore(tracker.subscribe, tracker.snapshot, tracker.snapshot);
+  return { ...snapshot, run: (...args) => void tracker.run(edge.connection, send, args) };
 }
 
 /** useConnection returns whether the client is offline, and how many of its writes are waiting. */

@@ -194,3 +194,53 @@ test("a login that has failed without a response is not hidden until the next re
   (await auth("refresh")).respond(login("ann"));
   assert.equal((await changes.next()).user?.name, "ann");
 });
+
+test("a reply without a token keeps the login, and shows a changed user at once", async (t) => {
+  const { accounts, auth, calls, changes, edge } = await openAsAnn(t);
+  const signedUp = accounts.signUp({ email: "bob@example.com", password: "secret" });
+  (await auth("signup")).respond(Response.json({ confirmation_sent: true }));
+  assert.deepEqual(await signedUp, { confirmationSent: true, newAccount: false });
+  assert.equal(accounts.snapshot().user?.name, "ann");
+
+  const renamed = accounts.changeName("secret", "Ann Lee");
+  const user = { id: "account|ann", email: "", name: "Ann Lee", email_confirmed: false, providers: ["google"] };
+  (await auth("change-name")).respond(Response.json({ user }));
+  await renamed;
+  const changed = await changes.next();
+  assert.deepEqual([changed.user?.name, changed.user?.providers, changed.edge], ["Ann Lee", ["google"], edge]);
+  edge.tokenChanged();
+  const write = failure(edge.service(Bank).deposit({}));
+  const call = await calls.next();
+  assert.equal(call.headers.authorization, `Bearer ${token("ann")}`);
+  call.fail({ code: Code.NotFound });
+  await write;
+});
+
+test("a sign-up that only mails a link does not cancel a logout that no edge has heard of", async (t) => {
+  const { accounts, auth } = await openAsAnn(t);
+  const loggedOut = failure(accounts.logOut());
+  await auth("logout"); // it is lost
+  const signedUp = accounts.signUp({ email: "bob@example.com", password: "secret" });
+  const signUp = await auth("signup");
+  await loggedOut;
+  await auth("logout"); // and so is the next
+  signUp.respond(Response.json({ confirmation_sent: true }));
+  await signedUp;
+  (await auth("logout")).respond(Response.json({}));
+  assert.equal(accounts.snapshot().user, undefined);
+});
+
+test("a link that gives a new account says so, and logs in", async (t) => {
+  const { accounts, auth } = await openAsAnn(t);
+  const confirmed = accounts.confirm("token");
+  (await auth("confirm")).respond(Response.json({ ...(await login("bob").json()), notice: "NEW_ACCOUNT" }));
+  assert.equal((await confirmed).newAccount, true);
+  assert.equal(accounts.snapshot().user?.name, "bob");
+});
+
+test("a provider's address must be a web address", async (t) => {
+  const { accounts, auth } = await openAsAnn(t);
+  const refused = failure(accounts.signInWith("oidc"));
+  (await auth("provider-start")).respond(Response.json({ url: "ftp://provider.example/" }));
+  assert.equal((await refused).code, Code.FailedPrecondition);
+});

@@ -37,3 +37,17 @@ export function follow(edge: EdgeClient): void {
     heading.textContent = value ? `${value.title}: ${value.freeSeats} seats left` : (error?.message ?? state);
   });
 }
+
+export async function upload(edge: EdgeClient, file: File): Promise<string> {
+  const id = crypto.randomUUID();
+  const link = await edge.fetch(`/files/${id}?size=${file.size}`, { method: "POST" });
+  const stored = await fetch(await link.text(), { method: "PUT", body: file });
+  if (!stored.ok) {
+    throw new Error("The file was not stored.");
+  }
+  return id;
+}
+
+export async function saveStatements(edge: EdgeClient): Promise<void> {
+  await edge.download("/statements.csv", "statements.csv");
+}
