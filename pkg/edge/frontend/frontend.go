@@ -31,6 +31,9 @@ type Config struct {
 	// Hashed, if set, is a subdirectory of Dir in which each file's name changes with its content. For Vite, it is
 	// "assets". Browsers keep those files for a year. They revalidate all others by their ETags on each use.
 	Hashed string
+	// FrameAncestors lists the other origins that may show the application in a frame, such as "https://partner.example".
+	// By default none may, because a hidden frame could make a user click a button unawares.
+	FrameAncestors []string
 }
 
 // New returns a handler for the application. It compresses each file once, when that is first requested.
@@ -55,7 +58,20 @@ func New(cfg Config) http.Handler {
 	}); err != nil {
 		panic(fmt.Errorf("frontend: %w", err))
 	}
-	return h
+	return limitFraming(h, cfg.FrameAncestors)
+}
+
+// limitFraming adds a policy to any that a wrapper has set. Browsers enforce them all.
+func limitFraming(next http.Handler, ancestors []string) http.Handler {
+	policy := strings.TrimSpace("frame-ancestors 'self' " + strings.Join(ancestors, " "))
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		const name = "Content-Security-Policy"
+		decidedByWrapper := strings.Contains(strings.Join(w.Header().Values(name), ";"), "frame-ancestors")
+		if !decidedByWrapper {
+			w.Header().Add(name, policy)
+		}
+		next.ServeHTTP(w, r)
+	})
 }
 
 // handler has a function that returns the file, for each URL path. No request reaches the file system.

@@ -108,3 +108,22 @@ func TestMissingDirectoryPanics(t *testing.T) {
 	}()
 	frontend.New(frontend.Config{Files: dist, Dir: "dist"})
 }
+
+func TestOtherSitesCannotFrameThePageUnlessAllowed(t *testing.T) {
+	for _, c := range []struct {
+		ancestors, wrapper, want []string
+	}{
+		{nil, nil, []string{"frame-ancestors 'self'"}},
+		{[]string{"https://a.example"}, nil, []string{"frame-ancestors 'self' https://a.example"}},
+		{nil, []string{"script-src 'self'"}, []string{"script-src 'self'", "frame-ancestors 'self'"}},
+		{nil, []string{"frame-ancestors *"}, []string{"frame-ancestors *"}},
+	} {
+		w := httptest.NewRecorder()
+		w.Header()["Content-Security-Policy"] = c.wrapper
+		h := frontend.New(frontend.Config{Files: dist, Dir: "testdata/dist", FrameAncestors: c.ancestors})
+		h.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/", nil))
+		if got := w.Header().Values("Content-Security-Policy"); !slices.Equal(got, c.want) {
+			t.Errorf("got %q, want %q", got, c.want)
+		}
+	}
+}
