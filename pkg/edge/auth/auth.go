@@ -145,7 +145,7 @@ func (a *Authenticator) Authenticate(ctx context.Context, c Credentials) (Princi
 			return a.ofKey(token)
 		}
 		if a.tokens == nil {
-			return Principal{}, unauthenticated("tokens are not accepted here; use an API key")
+			return Principal{}, unauthenticated("such tokens are not accepted here, because edge.auth has no issuers")
 		}
 		return a.tokens.of(ctx, token)
 	case c.Certificate != nil && a.keys != nil:

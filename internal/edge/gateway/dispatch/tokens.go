@@ -33,7 +33,14 @@ func (i *Identity) issuerOf(c auth.Credentials) (_ *service.Tokens, token string
 func (i *Identity) Authenticate(ctx context.Context, c auth.Credentials) (auth.Principal, error) {
 	issuer, token := i.issuerOf(c)
 	if issuer == nil {
-		return i.Authenticator.Authenticate(ctx, c)
+		p, err := i.Authenticator.Authenticate(ctx, c)
+		missing := len(c.Authorization)+len(c.APIKey) == 0 && c.Certificate == nil
+		if missing && len(i.own) > 0 && txn.CodeOf(err) == errcode.Unauthenticated {
+			// The Authenticator does not know of these tokens, and would advise an API key, which gives a page a staff role.
+			err = txn.Errorf(errcode.Unauthenticated, "credentials are missing; log in, and give the token as "+
+				"\"authorization: Bearer TOKEN\". A page does that with the client's fetch or download")
+		}
+		return p, err
 	}
 	subject, expires, err := issuer.Verify(ctx, token)
 	if err != nil {
