@@ -45,6 +45,27 @@ func (f *devFlags) add(cmd *cobra.Command) {
 	_ = flags.MarkHidden("dev-migrations")
 }
 
+// portalPath leads a page to the portal, whose port is not known in advance.
+const portalPath = "/dev/portal"
+
+// devFrontend returns the front end of "rkcy dev", for the run in dataDir and the development server at an address.
+func devFrontend(address, dataDir string) http.Handler {
+	page := pageProxy(address)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != portalPath {
+			page.ServeHTTP(w, r)
+			return
+		}
+		at, _ := runIn(dataDir)
+		if at.Portal == "" {
+			http.Error(w, "the portal is not running", http.StatusNotFound)
+			return
+		}
+		at.encrypted = r.TLS != nil // the portal has the edge's certificate
+		http.Redirect(w, r, at.portalURL(), http.StatusFound)
+	})
+}
+
 // pageProxy returns a front end that passes each request on to the development server at an address.
 func pageProxy(address string) http.Handler {
 	// That server may still be starting, or restarting after a change to its settings.

@@ -267,7 +267,7 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 		app.Migrations = os.DirFS(f.dev.migrations)
 	}
 	if f.dev.page != "" && app.Frontend != nil {
-		app.Frontend = pageProxy(f.dev.page)
+		app.Frontend = devFrontend(f.dev.page, f.dataDir)
 	}
 	if f.embedded || f.update {
 		if err := prepare(ctx, app, cfg, logger, f.dev.migrations, out); err != nil {
