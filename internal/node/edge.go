@@ -67,6 +67,7 @@ func (e *edgeRole) open() (err error) {
 	cfg.Frontend = app.Frontend
 	cfg.Wrap = app.Wrap
 	cfg.Runner = serviceRunner{&e.runner, e.database}
+	cfg.Reads = e.reads
 	cfg.ID = e.id
 	cfg.Peers = e.peers
 	readService := service.Definition{
@@ -149,7 +150,11 @@ func (e *edgeRole) run(ctx, core context.Context, router *topology.Router, c *co
 	case err := <-served:
 		return err
 	}
-	c.Go(func() { becomeReady(serving) })
+	c.Go(func() {
+		if e.server.AwaitServices(serving) {
+			becomeReady(serving)
+		}
+	})
 	select {
 	case err = <-served:
 	case <-e.member.Evicted():

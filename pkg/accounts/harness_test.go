@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"fmt"
 	"io"
 	"maps"
 	"net"
@@ -52,7 +53,7 @@ func banFunction() txn.Function {
 	})
 }
 
-func start(t *testing.T, cfg accounts.Config) fixture {
+func start(t *testing.T, cfg accounts.Config, changes ...func(*platform.Application)) fixture {
 	t.Helper()
 	f := fixture{clock: platformtest.NewClock(time.Time{}), mails: &sync.Map{}}
 	cfg.LinkURL = "https://app.example/account"
@@ -74,9 +75,13 @@ func start(t *testing.T, cfg accounts.Config) fixture {
 		return nil
 	}
 	app := platform.Application{Name: "app", Concerns: []platform.Concern{ticketsv1.NewShow(nil)}, Functions: []txn.Function{banFunction()}}
+	for _, change := range changes {
+		change(&app)
+	}
 	accounts.Add(&app, cfg)
 	whoAmI := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		who, _ := auth.PrincipalFrom(r.Context())
+		w.Header().Set("Edge-Address", fmt.Sprint(r.Context().Value(http.LocalAddrContextKey)))
 		_ = json.NewEncoder(w).Encode(fields{"user": fields{"id": who.Name}})
 	})
 	app.Services[0].Routes = []service.Route{

@@ -3,7 +3,6 @@ package accounts
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -15,7 +14,6 @@ import (
 
 	"github.com/trustelem/zxcvbn/frequency"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	pb "github.com/rocketcycle/rocketcycle/pkg/accounts/internal/proto/rkcy/accounts/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
@@ -154,51 +152,6 @@ func TestManyAccountsCannotFloodAMailbox(t *testing.T) {
 			}
 		}
 	}
-}
-
-// pageRunner answers every read with one page, unless that is nil.
-type pageRunner struct {
-	mu   sync.Mutex
-	page *pb.RevocationPage
-}
-
-func (r *pageRunner) set(page *pb.RevocationPage) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.page = page
-}
-
-func (r *pageRunner) Run(context.Context, txn.Step) (*txn.Result, error) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.page == nil {
-		return nil, txn.Errorf(errcode.Unavailable, "no processor")
-	}
-	value, err := proto.Marshal(r.page)
-	return &txn.Result{Value: value}, err
-}
-
-func TestEdgeThatCannotLearnOfRevocations(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		runner := &pageRunner{}
-		r := newRevocations(service.Host{Runner: runner, Now: time.Now, Logger: slog.New(slog.DiscardHandler)})
-		go r.follow(t.Context())
-		want := func(when, login string, code errcode.Code) {
-			t.Helper()
-			if err := r.check(t.Context(), login); txn.CodeOf(err) != code {
-				t.Errorf("%s, login %s: %v", when, login, err)
-			}
-		}
-		want("before the first poll", "valid", errcode.Unavailable)
-		runner.set(&pb.RevocationPage{Entries: []*pb.Revocation{{Login: "ended", Expires: timestamppb.New(time.Now().Add(time.Hour))}}})
-		want("after it", "valid", 0)
-		runner.set(nil)
-		time.Sleep(5 * time.Minute)
-		want("during an outage", "valid", 0)
-		want("during an outage", "ended", errcode.Unauthenticated)
-		time.Sleep(time.Hour)
-		want("after its tokens have expired", "ended", 0)
-	})
 }
 
 func TestRequestDoesNotWaitUntilItsDeadline(t *testing.T) {

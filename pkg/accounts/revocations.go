@@ -10,7 +10,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	pb "github.com/rocketcycle/rocketcycle/pkg/accounts/internal/proto/rkcy/accounts/v1"
-	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -21,13 +20,6 @@ const (
 	pageSize = 32
 	// maxClockSkew is how long a revocation outlasts its tokens, for an edge whose clock is behind the processor's.
 	maxClockSkew = time.Minute
-
-	pollInterval = time.Second
-	// firstPollInterval applies until a poll has succeeded, because the edge accepts no token before.
-	firstPollInterval = 100 * time.Millisecond
-	pollTimeout       = 5 * time.Second
-	// staleAfter is the time without a successful poll after which an edge warns.
-	staleAfter = 15 * time.Second
 )
 
 // revoke adds entries to the list of revocations.
@@ -58,18 +50,16 @@ func revoke(tx txn.Tx, entries []*pb.Revocation) error {
 
 // revocations is an edge's copy of the list. It is safe for concurrent use.
 type revocations struct {
-	host service.Host
+	now func() time.Time
 	// loaded is closed once the edge has read the whole list.
 	loaded chan struct{}
-	// known is the newest of the immutable pages that have been read. Only follow uses it.
-	known string
 
 	mu      sync.RWMutex
 	expires map[string]time.Time // by login
 }
 
-func newRevocations(host service.Host) *revocations {
-	return &revocations{host: host, loaded: make(chan struct{}), expires: map[string]time.Time{}}
+func newRevocations(now func() time.Time) *revocations {
+	return &revocations{now: now, loaded: make(chan struct{}), expires: map[string]time.Time{}}
 }
 
 // check returns an error if a login has ended, or if the edge cannot tell because it has just started.
@@ -112,67 +102,8 @@ func (r *revocations) add(entries []*pb.Revocation) {
 }
 
 func (r *revocations) dropExpired() {
-	now := r.host.Now()
+	now := r.now()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	maps.DeleteFunc(r.expires, func(_ string, expires time.Time) bool { return expires.Before(now) })
-}
-
-// follow keeps the copy current until ctx is done.
-func (r *revocations) follow(ctx context.Context) {
-	current, swept := time.Now(), time.Now()
-	warned := false
-	for {
-		switch err := r.poll(ctx); {
-		case err == nil:
-			if warned {
-				r.host.Logger.InfoContext(ctx, "accounts: this edge learns of logouts again")
-			}
-			if !r.isLoaded() {
-				close(r.loaded)
-			}
-			current = time.Now()
-			warned = false
-		case !warned && time.Since(current) > staleAfter && ctx.Err() == nil:
-			r.host.Logger.WarnContext(ctx, "accounts: this edge cannot learn of logouts", "accepts_tokens", r.isLoaded(), "error", err)
-			warned = true
-		}
-		if time.Since(swept) > time.Minute {
-			r.dropExpired()
-			swept = time.Now()
-		}
-		pause := pollInterval
-		if !r.isLoaded() && !warned {
-			pause = firstPollInterval
-		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-			return
-		}
-	}
-}
-
-// poll reads the latest page, and the pages that have been set aside since the last poll.
-func (r *revocations) poll(ctx context.Context) error {
-	page, err := r.read(ctx, latestPage)
-	newest := page.GetPrevious()
-	for err == nil && page.GetPrevious() != r.known && page.GetPreviousExpires().AsTime().After(r.host.Now()) {
-		page, err = r.read(ctx, page.GetPrevious())
-	}
-	// A page is missing if nobody has logged out yet, or if it has just expired, and all earlier ones with it.
-	if err != nil && txn.CodeOf(err) != errcode.NotFound {
-		return err
-	}
-	r.known = newest
-	return nil
-}
-
-// read adds the entries of a page to the copy.
-func (r *revocations) read(ctx context.Context, key string) (*pb.RevocationPage, error) {
-	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
-	defer cancel()
-	page, err := txn.Do(ctx, r.host.Runner, pb.RevocationPageRead(key))
-	r.add(page.GetEntries())
-	return page, err
 }

@@ -21,11 +21,12 @@ import (
 
 // server is the part of the accounts that runs in one edge. Passwords and tokens never leave it, except for their client.
 type server struct {
-	host    service.Host
-	tokens  *accessTokens
-	revoked *revocations
-	hashing *hashQueue
-	mailer  *mailer
+	host     service.Host
+	tokens   *accessTokens
+	revoked  *revocations
+	follower *follower
+	hashing  *hashQueue
+	mailer   *mailer
 
 	failures, signUps, mails *addressLimit
 }
@@ -43,17 +44,19 @@ func (c Config) open(host service.Host) (service.Opened, error) {
 	hourly := rate{burst: perHour, every: time.Hour / time.Duration(perHour)}
 	s := &server{
 		host:     host,
-		revoked:  newRevocations(host),
+		revoked:  newRevocations(host.Now),
 		hashing:  newHashQueue(runtime.GOMAXPROCS(0)),
 		mailer:   newMailer(host, c),
 		failures: newAddressLimit(failureRate(), host.Now),
 		signUps:  newAddressLimit(hourly, host.Now),
 		mails:    newAddressLimit(hourly, host.Now),
 	}
+	s.follower = newFollower(host, s.revoked)
 	s.tokens = &accessTokens{keys: keys, now: host.Now, revoked: s.revoked}
 	return service.Opened{
 		Tokens: &service.Tokens{Issuer: issuer, Prefix: accessPrefix(), Verify: s.tokens.verify},
 		Run:    s.run,
+		Ready:  s.follower.ready,
 		Routes: []service.Route{
 			s.route("signup", s.signUp),
 			s.route("login", s.logIn),
@@ -89,7 +92,7 @@ func (s *server) run(ctx context.Context) {
 	for range mailWorkers {
 		workers.Go(func() { s.mailer.work(ctx) })
 	}
-	s.revoked.follow(ctx)
+	s.follower.run(ctx)
 }
 
 // call runs a function, and returns its refusal as an error.

@@ -6,12 +6,16 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 // Host is what an edge gives to Definition.Open.
 type Host struct {
 	// Runner runs transactions, in any context and any number. They fail with errcode.Unavailable until the edge is ready.
 	Runner txn.Runner
+	// Reads reads and lists instances by the same paths as the edge's clients, which may work while transactions do not.
+	// In a context without a caller, it sees what staff see. It is nil in an edge that is not part of a platform.
+	Reads Reads
 	// Logger is the edge's logger.
 	Logger *slog.Logger
 	// Now returns the platform's time, which a test can replace.
@@ -19,6 +23,12 @@ type Host struct {
 	// DevelopmentDir is empty in production. Under "run --embedded" or --dev-key, and in package platformtest, it is a
 	// directory for files that production would be given, such as keys. All edges share it, and git ignores it.
 	DevelopmentDir string
+}
+
+// Reads has the methods of the edge's ReadService.
+type Reads interface {
+	Read(context.Context, *edgev1.ReadRequest) (*edgev1.ReadResponse, error)
+	List(context.Context, *edgev1.ListRequest) (*edgev1.ListResponse, error)
 }
 
 // Opened is the part of a service that belongs to one edge. All fields are optional.
@@ -30,6 +40,8 @@ type Opened struct {
 	// Run does the service's background work. The edge calls it once, ends ctx when it has finished its last request, and
 	// waits for it to return.
 	Run func(ctx context.Context)
+	// Ready is closed once the service can serve. Until then, a platform's edge does not report that it is ready.
+	Ready <-chan struct{}
 }
 
 // Tokens describes bearer tokens that the application issues itself. They identify end users, never staff, so the edge

@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/store"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	"github.com/rocketcycle/rocketcycle/pkg/service"
 )
 
 // Config configures a Server. Fields without a comment are documented in edge.Config.
@@ -28,6 +29,8 @@ type Config struct {
 	Store     store.Config
 	// DevelopmentDir is service.Host.DevelopmentDir.
 	DevelopmentDir string
+	// Reads is service.Host.Reads.
+	Reads service.Reads
 	// IssuerNames lists the issuers whose tokens the Authenticator accepts.
 	IssuerNames []string
 

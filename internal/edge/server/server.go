@@ -34,6 +34,8 @@ type Server struct {
 	ready   chan struct{}
 	// background holds the Run functions of the services.
 	background []func(context.Context)
+	// servicesReady holds their Ready channels.
+	servicesReady []<-chan struct{}
 
 	mu       sync.Mutex
 	httpAddr string

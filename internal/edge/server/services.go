@@ -14,7 +14,9 @@ import (
 // openServices calls the Open function of each service. It returns the services with the routes that they have added.
 func (s *Server) openServices(services []service.Definition) ([]service.Definition, error) {
 	services = slices.Clone(services)
-	host := service.Host{Runner: s.cfg.Runner, Logger: s.cfg.Logger, Now: s.cfg.Clock, DevelopmentDir: s.cfg.DevelopmentDir}
+	host := service.Host{
+		Runner: s.cfg.Runner, Reads: s.cfg.Reads, Logger: s.cfg.Logger, Now: s.cfg.Clock, DevelopmentDir: s.cfg.DevelopmentDir,
+	}
 	for i, d := range services {
 		if d.Open == nil {
 			continue
@@ -27,6 +29,9 @@ func (s *Server) openServices(services []service.Definition) ([]service.Definiti
 		if opened.Run != nil {
 			s.background = append(s.background, opened.Run)
 		}
+		if opened.Ready != nil {
+			s.servicesReady = append(s.servicesReady, opened.Ready)
+		}
 		if opened.Tokens != nil {
 			if err := s.addTokens(*opened.Tokens); err != nil {
 				return nil, fmt.Errorf("tokens of the issuer %q: %w", opened.Tokens.Issuer, err)
@@ -34,6 +39,18 @@ func (s *Server) openServices(services []service.Definition) ([]service.Definiti
 		}
 	}
 	return services, nil
+}
+
+// AwaitServices waits until all services are ready. It returns false if ctx is done first.
+func (s *Server) AwaitServices(ctx context.Context) bool {
+	for _, ready := range s.servicesReady {
+		select {
+		case <-ready:
+		case <-ctx.Done():
+			return false
+		}
+	}
+	return true
 }
 
 func (s *Server) addTokens(t service.Tokens) error {
