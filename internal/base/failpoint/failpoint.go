@@ -107,12 +107,16 @@ const (
 	KeyBounds Switch = "key-bounds"
 	// KeyPinning keeps an idempotency record in memory until the database has it.
 	KeyPinning Switch = "key-pinning"
+	// KeyClosing stores the record that closes an idempotency key.
+	KeyClosing Switch = "key-closing"
 	// CallBarrier makes a new owner wait for the database before it loads scheduled calls.
 	CallBarrier Switch = "call-barrier"
 	// CallChanges ignores the row of a scheduled call if memory has a later change of that call.
 	CallChanges Switch = "call-changes"
 	// CallOrder keeps a scheduled call in memory from overtaking the stored calls of its instance.
 	CallOrder Switch = "call-order"
+	// CallListings reads the stored calls of an instance that is being deleted.
+	CallListings Switch = "call-listings"
 )
 
 // Switches is a set of disabled mechanisms. It lets one component run without them, next to others that don't. Outside

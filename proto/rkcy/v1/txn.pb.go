@@ -1468,9 +1468,11 @@ type Scheduled struct {
 	Cancelled bool `protobuf:"varint,6,opt,name=cancelled,proto3" json:"cancelled,omitempty"`
 	// Orders the calls of the instance that are due at the same time. It is set when the call is committed, and is unique
 	// within the Concern.
-	Position      uint64 `protobuf:"varint,7,opt,name=position,proto3" json:"position,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Position uint64 `protobuf:"varint,7,opt,name=position,proto3" json:"position,omitempty"`
+	// Deleting the instance cancels the call.
+	EndsWithInstance bool `protobuf:"varint,8,opt,name=ends_with_instance,json=endsWithInstance,proto3" json:"ends_with_instance,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Scheduled) Reset() {
@@ -1552,6 +1554,13 @@ func (x *Scheduled) GetPosition() uint64 {
 	return 0
 }
 
+func (x *Scheduled) GetEndsWithInstance() bool {
+	if x != nil {
+		return x.EndsWithInstance
+	}
+	return false
+}
+
 // SchedulePayload is the payload of the built-in commands that schedule and cancel a call.
 type SchedulePayload struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1560,7 +1569,9 @@ type SchedulePayload struct {
 	Call *Step `protobuf:"bytes,2,opt,name=call,proto3" json:"call,omitempty"`
 	Saga bool  `protobuf:"varint,3,opt,name=saga,proto3" json:"saga,omitempty"`
 	// Earliest start, in Unix ms; 0 for no delay.
-	NotBeforeMs   int64 `protobuf:"varint,4,opt,name=not_before_ms,json=notBeforeMs,proto3" json:"not_before_ms,omitempty"`
+	NotBeforeMs int64 `protobuf:"varint,4,opt,name=not_before_ms,json=notBeforeMs,proto3" json:"not_before_ms,omitempty"`
+	// The call stays scheduled if its instance is deleted.
+	Outlives      bool `protobuf:"varint,5,opt,name=outlives,proto3" json:"outlives,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1621,6 +1632,13 @@ func (x *SchedulePayload) GetNotBeforeMs() int64 {
 		return x.NotBeforeMs
 	}
 	return 0
+}
+
+func (x *SchedulePayload) GetOutlives() bool {
+	if x != nil {
+		return x.Outlives
+	}
+	return false
 }
 
 // CallChange replaces the scheduled call that has a name.
@@ -1694,7 +1712,10 @@ type Idempotency struct {
 	Redrive *RedriveAttempt `protobuf:"bytes,10,opt,name=redrive,proto3" json:"redrive,omitempty"`
 	// The transaction never runs, and the key gets no record. The response is the one in the key's record, or ABORTED
 	// with the outcome "none" if there is no record. An empty fingerprint then matches any.
-	RepeatOnly    bool `protobuf:"varint,11,opt,name=repeat_only,json=repeatOnly,proto3" json:"repeat_only,omitempty"`
+	RepeatOnly bool `protobuf:"varint,11,opt,name=repeat_only,json=repeatOnly,proto3" json:"repeat_only,omitempty"`
+	// With repeat_only: if the key has no record, it gets one that fails every later transaction with the key, and the
+	// response is that failure. A processor that ignores the field responds with ABORTED, so the edge can tell.
+	Closes        bool `protobuf:"varint,12,opt,name=closes,proto3" json:"closes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1767,6 +1788,13 @@ func (x *Idempotency) GetRedrive() *RedriveAttempt {
 func (x *Idempotency) GetRepeatOnly() bool {
 	if x != nil {
 		return x.RepeatOnly
+	}
+	return false
+}
+
+func (x *Idempotency) GetCloses() bool {
+	if x != nil {
+		return x.Closes
 	}
 	return false
 }
@@ -1848,7 +1876,10 @@ type StepResult struct {
 	// as long as no other transaction changed the instance in between. It is 0 until they have changed it.
 	OwnVersion uint64 `protobuf:"varint,7,opt,name=own_version,json=ownVersion,proto3" json:"own_version,omitempty"`
 	// If the call of a Delivery has failed and must be made again, the value of Delivery.retry for the next saga.
-	Retry         *CallState `protobuf:"bytes,8,opt,name=retry,proto3" json:"retry,omitempty"`
+	Retry *CallState `protobuf:"bytes,8,opt,name=retry,proto3" json:"retry,omitempty"`
+	// In a saga, the scheduled calls that the step has cancelled by deleting their instances, in their order and without
+	// their secrets. A compensation that creates such an instance schedules them again. Requires protocol version 2.
+	Cancelled     []*CallChange `protobuf:"bytes,9,rep,name=cancelled,proto3" json:"cancelled,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1935,6 +1966,13 @@ func (x *StepResult) GetOwnVersion() uint64 {
 func (x *StepResult) GetRetry() *CallState {
 	if x != nil {
 		return x.Retry
+	}
+	return nil
+}
+
+func (x *StepResult) GetCancelled() []*CallChange {
+	if x != nil {
+		return x.Cancelled
 	}
 	return nil
 }
@@ -6256,7 +6294,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"0\n" +
 	"\bKeptRole\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
-	"\x04role\x18\x02 \x01(\tR\x04role\"\xc3\x01\n" +
+	"\x04role\x18\x02 \x01(\tR\x04role\"\xf1\x01\n" +
 	"\tScheduled\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +
@@ -6264,16 +6302,18 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x04saga\x18\x04 \x01(\bR\x04saga\x12(\n" +
 	"\afailure\x18\x05 \x01(\v2\x0e.rkcy.v1.ErrorR\afailure\x12\x1c\n" +
 	"\tcancelled\x18\x06 \x01(\bR\tcancelled\x12\x1a\n" +
-	"\bposition\x18\a \x01(\x04R\bposition\"\x80\x01\n" +
+	"\bposition\x18\a \x01(\x04R\bposition\x12,\n" +
+	"\x12ends_with_instance\x18\b \x01(\bR\x10endsWithInstance\"\x9c\x01\n" +
 	"\x0fSchedulePayload\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\x04call\x18\x02 \x01(\v2\r.rkcy.v1.StepR\x04call\x12\x12\n" +
 	"\x04saga\x18\x03 \x01(\bR\x04saga\x12\"\n" +
-	"\rnot_before_ms\x18\x04 \x01(\x03R\vnotBeforeMs\"2\n" +
+	"\rnot_before_ms\x18\x04 \x01(\x03R\vnotBeforeMs\x12\x1a\n" +
+	"\boutlives\x18\x05 \x01(\bR\boutlives\"2\n" +
 	"\n" +
 	"CallChange\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
-	"\x03txn\x18\x02 \x01(\fR\x03txn\"\xeb\x01\n" +
+	"\x03txn\x18\x02 \x01(\fR\x03txn\"\x83\x02\n" +
 	"\vIdempotency\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12 \n" +
 	"\vfingerprint\x18\x02 \x01(\fR\vfingerprint\x126\n" +
@@ -6282,10 +6322,11 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\aredrive\x18\n" +
 	" \x01(\v2\x17.rkcy.v1.RedriveAttemptR\aredrive\x12\x1f\n" +
 	"\vrepeat_only\x18\v \x01(\bR\n" +
-	"repeatOnly\"C\n" +
+	"repeatOnly\x12\x16\n" +
+	"\x06closes\x18\f \x01(\bR\x06closes\"C\n" +
 	"\x0eRedriveAttempt\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x19\n" +
-	"\bsince_ms\x18\x02 \x01(\x03R\asinceMs\"\xfc\x01\n" +
+	"\bsince_ms\x18\x02 \x01(\x03R\asinceMs\"\xaf\x02\n" +
 	"\n" +
 	"StepResult\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x18\n" +
@@ -6296,7 +6337,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06undone\x18\x06 \x01(\bR\x06undone\x12\x1f\n" +
 	"\vown_version\x18\a \x01(\x04R\n" +
 	"ownVersion\x12(\n" +
-	"\x05retry\x18\b \x01(\v2\x12.rkcy.v1.CallStateR\x05retry\"A\n" +
+	"\x05retry\x18\b \x01(\v2\x12.rkcy.v1.CallStateR\x05retry\x121\n" +
+	"\tcancelled\x18\t \x03(\v2\x13.rkcy.v1.CallChangeR\tcancelled\"A\n" +
 	"\vParticipant\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\x05R\tpartition\"\xca\x05\n" +
@@ -6789,88 +6831,89 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	21,  // 22: rkcy.v1.Idempotency.redrive:type_name -> rkcy.v1.RedriveAttempt
 	6,   // 23: rkcy.v1.StepResult.error:type_name -> rkcy.v1.Error
 	50,  // 24: rkcy.v1.StepResult.retry:type_name -> rkcy.v1.CallState
-	13,  // 25: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
-	7,   // 26: rkcy.v1.Visit.steps:type_name -> rkcy.v1.Step
-	23,  // 27: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
-	25,  // 28: rkcy.v1.Visit.saga:type_name -> rkcy.v1.Saga
-	7,   // 29: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
-	7,   // 30: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
-	7,   // 31: rkcy.v1.Visit.upgrades:type_name -> rkcy.v1.Step
-	7,   // 32: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
-	23,  // 33: rkcy.v1.Visit.turns:type_name -> rkcy.v1.Participant
-	14,  // 34: rkcy.v1.Visit.reads:type_name -> rkcy.v1.ReadSet
-	7,   // 35: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
-	6,   // 36: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
-	26,  // 37: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
-	0,   // 38: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
-	23,  // 39: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
-	30,  // 40: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
-	61,  // 41: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
-	26,  // 42: rkcy.v1.Outcome.markers:type_name -> rkcy.v1.SentMarker
-	24,  // 43: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
-	30,  // 44: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
-	29,  // 45: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
-	27,  // 46: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
-	28,  // 47: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
-	34,  // 48: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
-	35,  // 49: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
-	33,  // 50: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
-	32,  // 51: rkcy.v1.ProcessRecord.local_visit:type_name -> rkcy.v1.LocalVisit
-	12,  // 52: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
-	37,  // 53: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
-	38,  // 54: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
-	40,  // 55: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
-	41,  // 56: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
-	41,  // 57: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
-	41,  // 58: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
-	41,  // 59: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
-	38,  // 60: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
-	44,  // 61: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
-	45,  // 62: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
-	2,   // 63: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
-	46,  // 64: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
-	48,  // 65: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
-	4,   // 66: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
-	19,  // 67: rkcy.v1.Lock.calls:type_name -> rkcy.v1.CallChange
-	24,  // 68: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
-	2,   // 69: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
-	50,  // 70: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
-	61,  // 71: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
-	7,   // 72: rkcy.v1.Delivery.call:type_name -> rkcy.v1.Step
-	50,  // 73: rkcy.v1.Delivery.retry:type_name -> rkcy.v1.CallState
-	61,  // 74: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
-	55,  // 75: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
-	54,  // 76: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
-	12,  // 77: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
-	47,  // 78: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
-	49,  // 79: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
-	52,  // 80: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
-	27,  // 81: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
-	43,  // 82: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
-	42,  // 83: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	60,  // 84: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
-	58,  // 85: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
-	54,  // 86: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
-	57,  // 87: rkcy.v1.StateRecord.call_cursor:type_name -> rkcy.v1.CallCursor
-	59,  // 88: rkcy.v1.Checkpoint.poison_candidates:type_name -> rkcy.v1.PoisonCandidate
-	6,   // 89: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
-	23,  // 90: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	64,  // 91: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
-	30,  // 92: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
-	63,  // 93: rkcy.v1.Response.throttle:type_name -> rkcy.v1.Throttle
-	62,  // 94: rkcy.v1.Response.flow_control:type_name -> rkcy.v1.FlowControl
-	14,  // 95: rkcy.v1.Response.reads:type_name -> rkcy.v1.ReadSet
-	5,   // 96: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
-	13,  // 97: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
-	66,  // 98: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
-	21,  // 99: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
-	46,  // 100: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
-	46,  // 101: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
-	102, // [102:102] is the sub-list for method output_type
-	102, // [102:102] is the sub-list for method input_type
-	102, // [102:102] is the sub-list for extension type_name
-	102, // [102:102] is the sub-list for extension extendee
-	0,   // [0:102] is the sub-list for field type_name
+	19,  // 25: rkcy.v1.StepResult.cancelled:type_name -> rkcy.v1.CallChange
+	13,  // 26: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
+	7,   // 27: rkcy.v1.Visit.steps:type_name -> rkcy.v1.Step
+	23,  // 28: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
+	25,  // 29: rkcy.v1.Visit.saga:type_name -> rkcy.v1.Saga
+	7,   // 30: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
+	7,   // 31: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
+	7,   // 32: rkcy.v1.Visit.upgrades:type_name -> rkcy.v1.Step
+	7,   // 33: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
+	23,  // 34: rkcy.v1.Visit.turns:type_name -> rkcy.v1.Participant
+	14,  // 35: rkcy.v1.Visit.reads:type_name -> rkcy.v1.ReadSet
+	7,   // 36: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
+	6,   // 37: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
+	26,  // 38: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
+	0,   // 39: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
+	23,  // 40: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
+	30,  // 41: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
+	61,  // 42: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
+	26,  // 43: rkcy.v1.Outcome.markers:type_name -> rkcy.v1.SentMarker
+	24,  // 44: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
+	30,  // 45: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
+	29,  // 46: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
+	27,  // 47: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
+	28,  // 48: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
+	34,  // 49: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
+	35,  // 50: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
+	33,  // 51: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
+	32,  // 52: rkcy.v1.ProcessRecord.local_visit:type_name -> rkcy.v1.LocalVisit
+	12,  // 53: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
+	37,  // 54: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
+	38,  // 55: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
+	40,  // 56: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
+	41,  // 57: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
+	41,  // 58: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
+	41,  // 59: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
+	41,  // 60: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
+	38,  // 61: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
+	44,  // 62: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
+	45,  // 63: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
+	2,   // 64: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
+	46,  // 65: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
+	48,  // 66: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
+	4,   // 67: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
+	19,  // 68: rkcy.v1.Lock.calls:type_name -> rkcy.v1.CallChange
+	24,  // 69: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
+	2,   // 70: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
+	50,  // 71: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
+	61,  // 72: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
+	7,   // 73: rkcy.v1.Delivery.call:type_name -> rkcy.v1.Step
+	50,  // 74: rkcy.v1.Delivery.retry:type_name -> rkcy.v1.CallState
+	61,  // 75: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
+	55,  // 76: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
+	54,  // 77: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
+	12,  // 78: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
+	47,  // 79: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
+	49,  // 80: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
+	52,  // 81: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
+	27,  // 82: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
+	43,  // 83: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
+	42,  // 84: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
+	60,  // 85: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
+	58,  // 86: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
+	54,  // 87: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
+	57,  // 88: rkcy.v1.StateRecord.call_cursor:type_name -> rkcy.v1.CallCursor
+	59,  // 89: rkcy.v1.Checkpoint.poison_candidates:type_name -> rkcy.v1.PoisonCandidate
+	6,   // 90: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
+	23,  // 91: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
+	64,  // 92: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
+	30,  // 93: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
+	63,  // 94: rkcy.v1.Response.throttle:type_name -> rkcy.v1.Throttle
+	62,  // 95: rkcy.v1.Response.flow_control:type_name -> rkcy.v1.FlowControl
+	14,  // 96: rkcy.v1.Response.reads:type_name -> rkcy.v1.ReadSet
+	5,   // 97: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
+	13,  // 98: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
+	66,  // 99: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
+	21,  // 100: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
+	46,  // 101: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
+	46,  // 102: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
+	103, // [103:103] is the sub-list for method output_type
+	103, // [103:103] is the sub-list for method input_type
+	103, // [103:103] is the sub-list for extension type_name
+	103, // [103:103] is the sub-list for extension extendee
+	0,   // [0:103] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }

@@ -364,6 +364,7 @@ func (m *Scheduled) CloneVT() *Scheduled {
 	r.Failure = m.Failure.CloneVT()
 	r.Cancelled = m.Cancelled
 	r.Position = m.Position
+	r.EndsWithInstance = m.EndsWithInstance
 	if len(m.unknownFields) > 0 {
 		r.unknownFields = make([]byte, len(m.unknownFields))
 		copy(r.unknownFields, m.unknownFields)
@@ -384,6 +385,7 @@ func (m *SchedulePayload) CloneVT() *SchedulePayload {
 	r.Call = m.Call.CloneVT()
 	r.Saga = m.Saga
 	r.NotBeforeMs = m.NotBeforeMs
+	r.Outlives = m.Outlives
 	if len(m.unknownFields) > 0 {
 		r.unknownFields = make([]byte, len(m.unknownFields))
 		copy(r.unknownFields, m.unknownFields)
@@ -426,6 +428,7 @@ func (m *Idempotency) CloneVT() *Idempotency {
 	r.Coordinator = m.Coordinator.CloneVT()
 	r.Redrive = m.Redrive.CloneVT()
 	r.RepeatOnly = m.RepeatOnly
+	r.Closes = m.Closes
 	if rhs := m.Fingerprint; rhs != nil {
 		tmpBytes := make([]byte, len(rhs))
 		copy(tmpBytes, rhs)
@@ -481,6 +484,13 @@ func (m *StepResult) CloneVT() *StepResult {
 		tmpBytes := make([]byte, len(rhs))
 		copy(tmpBytes, rhs)
 		r.Value = tmpBytes
+	}
+	if rhs := m.Cancelled; rhs != nil {
+		tmpContainer := make([]*CallChange, len(rhs))
+		for k, v := range rhs {
+			tmpContainer[k] = v.CloneVT()
+		}
+		r.Cancelled = tmpContainer
 	}
 	if len(m.unknownFields) > 0 {
 		r.unknownFields = make([]byte, len(m.unknownFields))
@@ -2534,6 +2544,9 @@ func (this *Scheduled) EqualVT(that *Scheduled) bool {
 	if this.Position != that.Position {
 		return false
 	}
+	if this.EndsWithInstance != that.EndsWithInstance {
+		return false
+	}
 	return string(this.unknownFields) == string(that.unknownFields)
 }
 
@@ -2560,6 +2573,9 @@ func (this *SchedulePayload) EqualVT(that *SchedulePayload) bool {
 		return false
 	}
 	if this.NotBeforeMs != that.NotBeforeMs {
+		return false
+	}
+	if this.Outlives != that.Outlives {
 		return false
 	}
 	return string(this.unknownFields) == string(that.unknownFields)
@@ -2616,6 +2632,9 @@ func (this *Idempotency) EqualVT(that *Idempotency) bool {
 		return false
 	}
 	if this.RepeatOnly != that.RepeatOnly {
+		return false
+	}
+	if this.Closes != that.Closes {
 		return false
 	}
 	return string(this.unknownFields) == string(that.unknownFields)
@@ -2679,6 +2698,23 @@ func (this *StepResult) EqualVT(that *StepResult) bool {
 	}
 	if !this.Retry.EqualVT(that.Retry) {
 		return false
+	}
+	if len(this.Cancelled) != len(that.Cancelled) {
+		return false
+	}
+	for i, vx := range this.Cancelled {
+		vy := that.Cancelled[i]
+		if p, q := vx, vy; p != q {
+			if p == nil {
+				p = &CallChange{}
+			}
+			if q == nil {
+				q = &CallChange{}
+			}
+			if !p.EqualVT(q) {
+				return false
+			}
+		}
 	}
 	return string(this.unknownFields) == string(that.unknownFields)
 }
@@ -6106,6 +6142,16 @@ func (m *Scheduled) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.EndsWithInstance {
+		i--
+		if m.EndsWithInstance {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x40
+	}
 	if m.Position != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Position))
 		i--
@@ -6194,6 +6240,16 @@ func (m *SchedulePayload) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.Outlives {
+		i--
+		if m.Outlives {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x28
 	}
 	if m.NotBeforeMs != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.NotBeforeMs))
@@ -6306,6 +6362,16 @@ func (m *Idempotency) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.Closes {
+		i--
+		if m.Closes {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x60
 	}
 	if m.RepeatOnly {
 		i--
@@ -6433,6 +6499,18 @@ func (m *StepResult) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if len(m.Cancelled) > 0 {
+		for iNdEx := len(m.Cancelled) - 1; iNdEx >= 0; iNdEx-- {
+			size, err := m.Cancelled[iNdEx].MarshalToSizedBufferVT(dAtA[:i])
+			if err != nil {
+				return 0, err
+			}
+			i -= size
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+			i--
+			dAtA[i] = 0x4a
+		}
 	}
 	if m.Retry != nil {
 		size, err := m.Retry.MarshalToSizedBufferVT(dAtA[:i])
@@ -10758,6 +10836,9 @@ func (m *Scheduled) SizeVT() (n int) {
 	if m.Position != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.Position))
 	}
+	if m.EndsWithInstance {
+		n += 2
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -10781,6 +10862,9 @@ func (m *SchedulePayload) SizeVT() (n int) {
 	}
 	if m.NotBeforeMs != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.NotBeforeMs))
+	}
+	if m.Outlives {
+		n += 2
 	}
 	n += len(m.unknownFields)
 	return n
@@ -10831,6 +10915,9 @@ func (m *Idempotency) SizeVT() (n int) {
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
 	if m.RepeatOnly {
+		n += 2
+	}
+	if m.Closes {
 		n += 2
 	}
 	n += len(m.unknownFields)
@@ -10885,6 +10972,12 @@ func (m *StepResult) SizeVT() (n int) {
 	if m.Retry != nil {
 		l = m.Retry.SizeVT()
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if len(m.Cancelled) > 0 {
+		for _, e := range m.Cancelled {
+			l = e.SizeVT()
+			n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+		}
 	}
 	n += len(m.unknownFields)
 	return n
@@ -15631,6 +15724,26 @@ func (m *Scheduled) UnmarshalVT(dAtA []byte) error {
 					break
 				}
 			}
+		case 8:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field EndsWithInstance", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.EndsWithInstance = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -15789,6 +15902,26 @@ func (m *SchedulePayload) UnmarshalVT(dAtA []byte) error {
 					break
 				}
 			}
+		case 5:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Outlives", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.Outlives = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -16149,6 +16282,26 @@ func (m *Idempotency) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.RepeatOnly = bool(v != 0)
+		case 12:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Closes", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.Closes = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -16489,6 +16642,40 @@ func (m *StepResult) UnmarshalVT(dAtA []byte) error {
 				m.Retry = &CallState{}
 			}
 			if err := m.Retry.UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
+				return err
+			}
+			iNdEx = postIndex
+		case 9:
+			if wireType != 2 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Cancelled", wireType)
+			}
+			var msglen int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				msglen |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			if msglen < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			postIndex := iNdEx + msglen
+			if postIndex < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			if postIndex > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.Cancelled = append(m.Cancelled, &CallChange{})
+			if err := m.Cancelled[len(m.Cancelled)-1].UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
 				return err
 			}
 			iNdEx = postIndex
