@@ -73,8 +73,8 @@ type request struct {
 	// key is the idempotency key, and the other field is the request's fingerprint.
 	key, print string
 	redrive    *rkcyv1.RedriveAttempt
-	// repeatOnly is as in Idempotency.
-	repeatOnly bool
+	// repeatOnly and closes are as in Idempotency.
+	repeatOnly, closes bool
 	// require is a precondition on the subject of the transaction.
 	require *txn.Precondition
 }
@@ -101,6 +101,9 @@ func (x *table) nextID() txn.ID { return txn.ID{14: byte((x.clock + 1) >> 8), 15
 func (x *table) submitCall(r request, call txn.Step) *simTxn {
 	s := &simTxn{id: x.nextID()}
 	x.clock++
+	if r.closes {
+		call = lookupStep()
+	}
 	call.NotBefore, call.Precondition = r.notBefore, r.require
 	t := x.build(s.id, call, cmp.Or(r.timeout, time.Hour))
 	x.edge.txns[s.id], t.Accepted, t.ReplyTo.Busy = s, r.accepted, r.busy
@@ -111,7 +114,7 @@ func (x *table) submitCall(r request, call txn.Step) *simTxn {
 		topic, partition, _ := x.Route(x.IdempotencyCoordinator(), txnstate.CoordinatorKey(r.key))
 		t.Idempotency = &rkcyv1.Idempotency{
 			Key: r.key, Fingerprint: []byte(r.print), Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition},
-			Redrive: r.redrive, RepeatOnly: r.repeatOnly,
+			Redrive: r.redrive, RepeatOnly: r.repeatOnly, Closes: r.closes,
 		}
 		x.deliver(txnstate.FirstVisit(t, "", x))
 		return s

@@ -1,11 +1,13 @@
 package engine
 
 import (
+	"cmp"
 	"testing"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // runKeyed runs a request with the given idempotency key to completion.
@@ -154,6 +156,39 @@ func TestRepeatOnlyNeverRuns(t *testing.T) {
 				t.Errorf("the transaction has not run: %v", first.response)
 			}
 			wantRepeat(t, read(request{repeatOnly: true}), first)
+		})
+	}
+}
+
+// The first attempt was delayed until another one had been answered without a write.
+func TestClosedKeyStopsLateAttempt(t *testing.T) {
+	for name, settle := range map[string]func(*table){
+		"in memory":        func(*table) {},
+		"after a takeover": func(x *table) { x.takeOver("alpha") },
+		"in the database":  (*table).evictKeys,
+	} {
+		t.Run(name, func(t *testing.T) {
+			x := newTable(t)
+			send := func(r request) *simTxn {
+				r.key, r.print = "key", cmp.Or(r.print, "a")
+				s := x.submitAs(r, "alpha/k0 Append")
+				x.rest()
+				settle(x)
+				return s
+			}
+			closing := send(request{repeatOnly: true, closes: true})
+			late := send(request{})
+			wantRepeat(t, late, closing)
+			x.wantPaths(late, 0, "alpha/k0")
+			for _, s := range []*simTxn{closing, send(request{repeatOnly: true, closes: true, print: "b"})} {
+				if !isClosing(s) {
+					t.Errorf("got %v, want a closed key", s.response)
+				}
+			}
+			// An operator's redrive is a new decision.
+			redrive := send(request{redrive: &rkcyv1.RedriveAttempt{Number: 1, SinceMs: x.now.UnixMilli()}})
+			x.wantPaths(redrive, 1, "alpha/k0")
+			wantRepeat(t, send(request{repeatOnly: true, closes: true}), redrive)
 		})
 	}
 }

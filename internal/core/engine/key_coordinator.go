@@ -138,10 +138,15 @@ func (k *keyCoordinator) check(p *partition, v *rkcyv1.Visit, overBudget *txn.Er
 		k.checkLater(p, v)
 	case err != nil:
 		k.reject(p, v, err)
+	case isFree && want.GetRepeatOnly() && want.GetCloses():
+		k.close(p, v, digest)
 	case isFree && want.GetRepeatOnly():
 		k.respondError(p, v, txnstate.ErrNothingToRepeat())
 	case isFree:
 		return k.begin(p, v, digest)
+	case want.GetCloses() && txnstate.IsKeyClosed(rec.GetOutcome()):
+		// No write can have this key any more, whatever its fingerprint, and that is all that the lookup asks for.
+		k.respondError(p, v, txnstate.ErrKeyClosed())
 	case overBudget != nil:
 		k.reject(p, v, overBudget)
 	default:
@@ -192,6 +197,21 @@ func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency
 		v.Target = txnstate.Place(k.env.cfg.Router.IdempotencyCoordinator(), txnstate.CoordinatorKey(want.GetKey()))
 	}
 	return v
+}
+
+// close gives a free key a completed record, so that no attempt that is still in transit can run. The response is in
+// the same batch, and so is sent only once the record is committed.
+func (k *keyCoordinator) close(p *partition, v *rkcyv1.Visit, digest idempotency.Digest) {
+	if k.env.cfg.disabled.Has(failpoint.KeyClosing) { // a negative control of the simulation
+		k.respondError(p, v, txnstate.ErrKeyClosed())
+		return
+	}
+	if k.begin(p, v, digest) == nil {
+		return
+	}
+	r := txnstate.Failure(v, txnstate.ErrKeyClosed())
+	k.out.replyTo(v, r)
+	k.complete(p, v.GetTxn().GetIdempotency().GetKey(), r, nil) // without the visit, because a lookup has no place in the history
 }
 
 // runningRecord makes rec the idempotency record of the unfinished transaction of v, and returns it.

@@ -47,6 +47,9 @@ func (ch *simChecker) checkKeys() (errs []error) {
 			if len(x.parts) > 0 {
 				report("%v is a repeat of %v and took effect", x.id, of.id)
 			}
+			if x.closes && x.response.GetError().GetDetails()[errdetail.Outcome] == errdetail.OutcomeUnknown {
+				continue // a lookup does not wait for a saga or accepted work
+			}
 			want := proto.CloneOf(x.response)
 			want.TxnId, want.OriginalTxnId = original[:], nil
 			if !slices.ContainsFunc(append(slices.Clone(of.stuck), of.response), func(r *rkcyv1.Response) bool {
@@ -60,6 +63,9 @@ func (ch *simChecker) checkKeys() (errs []error) {
 	}
 	for _, x := range ch.sim.edge.keyed {
 		was := first[x.key]
+		if was != nil && isClosing(x) {
+			report("%v has closed the key %s, but %v has committed with it", x.id, x.key, was.id)
+		}
 		if was == nil || was == x || x.submitted <= was.responseClock || ch.lookupFailed(x) {
 			continue
 		}

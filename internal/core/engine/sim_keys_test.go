@@ -54,6 +54,14 @@ func (ed *simEdge) newKey() string {
 	return ed.sim.tag(n) + datedKey(ed.sim.now.Add(skews[ed.sim.rng.IntN(len(skews))]), n)
 }
 
+// lookupStep returns the call of a transaction that closes its key.
+func lookupStep() txn.Step {
+	return txn.Step{Function: txnstate.LookupFunction, Access: rkcyv1.Access_ACCESS_READ, Payload: &rkcyv1.Empty{}}
+}
+
+// isClosing reports whether x was told that its key is closed.
+func isClosing(x *simTxn) bool { return txnstate.IsKeyClosed(x.response) }
+
 // retryEagerly selects a workload of retries and position requests, in which outcomes overtake markers.
 func (s *sim) retryEagerly() { s.edge.retries, s.relays.on, s.env.steadiness = true, false, 4 }
 
@@ -71,10 +79,17 @@ func (s *sim) isSlow(o *simOutbox, item simItem) bool {
 // A position that is requested after a retry was acknowledged includes the changes of the original transaction.
 func TestSimulationRetries(t *testing.T) {
 	t.Parallel()
+	stoppedLateAttempt := false
 	for seed := uint64(1); seed <= uint64(max(*simSeeds/10, 10)); seed++ {
-		if _, err := runSeed(t, seed, (*sim).retryEagerly); err != nil {
+		s, err := runSeed(t, seed, (*sim).retryEagerly)
+		if err != nil {
 			t.Fatalf("seed %d: %v", seed, err)
 		}
+		isStopped := func(x *simTxn) bool { return !x.repeatOnly && isClosing(x) }
+		stoppedLateAttempt = stoppedLateAttempt || slices.ContainsFunc(s.edge.keyed, isStopped)
+	}
+	if !stoppedLateAttempt {
+		t.Error("no attempt has met a closed key")
 	}
 }
 

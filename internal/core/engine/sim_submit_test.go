@@ -58,6 +58,12 @@ func (ed *simEdge) submit() {
 	} else if !ed.inventBulk(x) {
 		ed.invent(x)
 	}
+	// If the key is new, its retries stand for the attempts that were in transit when it was closed.
+	if ed.retries && x.key != "" && x.id[6]%8 == 0 {
+		x.repeatOnly, x.closes = true, true
+		ed.send(x, lookupStep())
+		return
+	}
 	ed.send(x, script(x.id, x.saga, x.lines()...))
 }
 
@@ -180,7 +186,7 @@ func (ed *simEdge) send(x *simTxn, call txn.Step) {
 	if x.key != "" {
 		t.Idempotency = &rkcyv1.Idempotency{
 			Key: x.key, Fingerprint: []byte(x.print), Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition},
-			RepeatOnly: x.repeatOnly,
+			RepeatOnly: x.repeatOnly, Closes: x.closes,
 		}
 	}
 	ed.sim.say("submit %v saga %v key %q %v", x.id, x.saga, x.key, t.GetCall())

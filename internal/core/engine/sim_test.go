@@ -355,8 +355,8 @@ type simTxn struct {
 	last          *rkcyv1.Response
 	stuck         []*rkcyv1.Response // responses that reported the saga as stuck
 
-	// repeatOnly is Idempotency.repeat_only.
-	repeatOnly bool
+	// repeatOnly and closes are as in Idempotency.
+	repeatOnly, closes bool
 	// asksAgain is ReplyTo.asks_again.
 	asksAgain bool
 

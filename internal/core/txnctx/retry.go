@@ -19,7 +19,7 @@ type Request struct {
 	write          *uint64
 	hasRead        bool
 	repeatsNothing bool
-	// checked is set once a write or a lookup has reached the key's record, or may have.
+	// checked is set once the key has a record, or may have one from this attempt.
 	checked bool
 	// onRead, if not nil, is what a read would end the request with.
 	onRead *Ending
@@ -138,14 +138,14 @@ func (r *Request) End(e Ending) {
 	r.ending = &e
 }
 
-// MarkChecked notes that the request needs no lookup, because it has met no outcome of an earlier attempt.
+// MarkChecked notes that the request needs no lookup, because its own write or lookup has taken the key.
 func (r *Request) MarkChecked() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.checked = true
 }
 
-// Checked reports whether the key's record has been consulted. Until then, the request may be a retry that must end.
+// Checked reports whether the key has been taken. Until then, another attempt may have written, or may still do so.
 func (r *Request) Checked() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

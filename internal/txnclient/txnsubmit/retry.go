@@ -5,6 +5,7 @@ import (
 	"context"
 	"maps"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -22,10 +23,18 @@ func Lookup() txn.Step {
 	return txn.Step{Function: txnstate.LookupFunction, Access: rkcyv1.Access_ACCESS_READ, Payload: &rkcyv1.Empty{}}
 }
 
+// CloseKey is like Lookup for a request that is about to give its final answer without a write. If the step succeeds, no
+// attempt of the request has written, or ever will.
+func CloseKey() txn.Step {
+	s := Lookup()
+	s.Final = true
+	return s
+}
+
 // awaitKeyed is like await for a step of the given request.
 func (c *Client) awaitKeyed(ctx context.Context, keyed *txnctx.Request, b *blockedCall, s txn.Step, w waitMode) (*txn.Result, error) {
 	if s.Function == txnstate.LookupFunction {
-		return &txn.Result{}, c.lookUp(ctx, keyed)
+		return &txn.Result{}, c.lookUp(ctx, keyed, s, false)
 	}
 	if s.ReadOnly() {
 		if err := keyed.BeginRead(); err != nil {
@@ -35,7 +44,7 @@ func (c *Client) awaitKeyed(ctx context.Context, keyed *txnctx.Request, b *block
 	}
 	// A caller that does not wait would never learn that it may not repeat the write. It gets no result, as if s were final.
 	if !w.awaitsOutcome() && !keyed.MayRepeat(true) {
-		if err := c.lookUp(ctx, keyed); err != nil {
+		if err := c.lookUp(ctx, keyed, Lookup(), true); err != nil {
 			return nil, err
 		}
 	}
@@ -60,21 +69,37 @@ func (c *Client) awaitKeyed(ctx context.Context, keyed *txnctx.Request, b *block
 	return result, err
 }
 
-// lookUp ends a request if its key has a record. It waits for a write that is running, unless that can take long.
-func (c *Client) lookUp(ctx context.Context, keyed *txnctx.Request) error {
+// lookUp runs s, which is Lookup or CloseKey. It ends the request if its key has a record, and waits for a write that is
+// running, unless that can take long. A closed key ends only a request that is about to write.
+func (c *Client) lookUp(ctx context.Context, keyed *txnctx.Request, s txn.Step, beforeWrite bool) error {
 	ctx = context.WithValue(ctx, submittedKey{}, nil) // a client that asks for the ids of its transactions must not get this one
-	b := newBlockedCall()
-	_, err := c.await(ctx, b, Lookup(), waitMode{keyed: keyed})
-	r := b.received()
-	if e, isStored := endingOf(r); isStored {
-		keyed.End(e)
-		return e.Refusal
+	for {
+		b := newBlockedCall()
+		_, err := c.await(ctx, b, s, waitMode{keyed: keyed})
+		r := b.received()
+		if !beforeWrite && txnstate.IsKeyClosed(r) { // by this attempt, or by an earlier one that has not written either
+			keyed.MarkChecked()
+			return nil
+		}
+		if e, isStored := endingOf(r); isStored {
+			keyed.End(e)
+			return e.Refusal
+		}
+		hasFreedKey := len(r.GetOriginalTxnId()) > 0 // the write has just failed without effect
+		switch isFree := hasFreedKey || txnstate.IsNothingToRepeat(err); {
+		case !isFree:
+			return lookupError(err)
+		case !s.Final:
+			return nil
+		case !hasFreedKey:
+			return txn.Errorf(errcode.Unavailable, "the service is being upgraded%s",
+				staffnote.New("the processor cannot close an idempotency key; upgrade processors before edges"))
+		}
+		// Yet another attempt may be in transit, so the key has to be closed all the same.
 	}
-	hasFreedKey := len(r.GetOriginalTxnId()) > 0 // the write has just failed without effect
-	if hasFreedKey || txnstate.IsNothingToRepeat(err) {
-		keyed.MarkChecked()
-		return nil
-	}
+}
+
+func lookupError(err error) error {
 	failure := *txn.AsError(err)
 	failure.Message = "cannot find out whether an earlier request had this idempotency key: " + failure.Message
 	failure.Details = maps.Clone(failure.Details)
@@ -120,7 +145,7 @@ func endingOf(r *rkcyv1.Response) (_ txnctx.Ending, isStored bool) {
 		return txnctx.Ending{Outcome: committed, Refusal: committed}, true
 	}
 	failure = failure.With(errdetail.TxnID, id.String())
-	if failure.Details[errdetail.Outcome] != "" { // the write is still running, or its response was too large to store
+	if failure.Details[errdetail.Outcome] != "" { // the write is still running, its response was too large to store, or the key is closed
 		return txnctx.Ending{Outcome: failure, Refusal: failure}, true
 	}
 	// The method does not get the failure itself. It may go on after one such as ALREADY_EXISTS, which shows that the

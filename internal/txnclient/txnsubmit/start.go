@@ -163,6 +163,7 @@ func (f *firstVisit) setKey(r *Request) error {
 		txnctx.NewKey(txnctx.Caller(r.Caller), r.Key, f.fingerprint[:]).Assign(&f.txn)
 	case r.Step.Function == txnstate.LookupFunction:
 		keyed.AssignLookup(&f.txn)
+		f.idempotency.Closes = r.Step.Final
 	default:
 		if ok := keyed.AssignWrite(&f.txn); !ok {
 			return ErrSecondWrite(r.Step)

@@ -205,10 +205,8 @@ func TestRetryWithoutWriteGetsOutcomeOfItsKey(t *testing.T) {
 		if got, _ := post("panic"); !strings.HasPrefix(got, "500") {
 			t.Errorf("%s: a panic with an unused key: %s", step, got)
 		}
-		for _, do := range []string{"nothing", "write"} {
-			if got, _ := post(do); !strings.HasPrefix(got, "200") {
-				t.Fatalf("%s: %s with an unused key: %s", step, do, got)
-			}
+		if got, _ := post("write"); !strings.HasPrefix(got, "200") {
+			t.Fatalf("%s: a write with an unused key: %s", step, got)
 		}
 		for _, do := range []string{"nothing", "refuse", "panic"} {
 			if got, header := post(do); !strings.Contains(got, want) || header.Get("Retry-After") != "" {

@@ -3,8 +3,11 @@ package dispatch
 import (
 	"cmp"
 	"context"
+	"errors"
+	"net/http"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
@@ -16,9 +19,10 @@ import (
 // docs/design/outcomes.md#retries-of-hand-written-methods.
 
 // checkResponse returns the error of a request whose method is about to respond with err, which may be nil. Nothing of
-// the response may be sent before. It may be called more than once, and asks for the key's record at most until it has
-// an answer.
-func checkResponse(ctx context.Context, err error) error {
+// the response may be sent before. It may be called more than once.
+func checkResponse(ctx context.Context, err error) error { return checkKey(ctx, err, false) }
+
+func checkKey(ctx context.Context, err error, panicked bool) error {
 	keyed := txnctx.RequestOf(ctx)
 	o, _ := ctx.Value(requestOptionsKey{}).(*requestOptions)
 	if keyed == nil || o == nil {
@@ -29,7 +33,12 @@ func checkResponse(ctx context.Context, err error) error {
 	var failure error
 	// A retry need not get as far as its write: it may be refused, or find that the first attempt has done the work.
 	if o.lookups != nil && !keyed.Checked() && !passesOnShedding {
-		_, failure = o.lookups.Run(ctx, txnsubmit.Lookup())
+		lookup := txnsubmit.Lookup()
+		// An earlier attempt may still be in transit, and must not contradict a final answer.
+		if !panicked && isFinalAnswer(RouteCallOf(ctx), err) {
+			lookup = txnsubmit.CloseKey()
+		}
+		_, failure = o.lookups.Run(ctx, lookup)
 	}
 	if stored := keyed.Outcome(); stored != nil {
 		return stored
@@ -40,6 +49,33 @@ func checkResponse(ctx context.Context, err error) error {
 	return err
 }
 
+// isFinalAnswer reports whether a client would conclude from a response that its request is over. Otherwise it may send
+// the same key again, which must then still be usable. route is nil for a method.
+func isFinalAnswer(route *RouteCall, err error) bool {
+	if err == nil {
+		return route == nil || isFinalHTTPStatus(route.Code)
+	}
+	st := rpcstatus.Of(err)
+	switch _, unfinished := errors.AsType[rpcstatus.UnfinishedError](err); {
+	case unfinished, rpcstatus.Repeatable(st), outcome.LeavesDoubt(st):
+		return false
+	case st.Code() == codes.Unauthenticated: // clients retry with a new token
+		return outcome.IsFinal(st)
+	default:
+		return true
+	}
+}
+
+func isFinalHTTPStatus(code int) bool {
+	switch code {
+	case http.StatusTemporaryRedirect, http.StatusPermanentRedirect, http.StatusUnauthorized, http.StatusRequestTimeout,
+		http.StatusTooEarly, http.StatusTooManyRequests:
+		return false
+	default:
+		return code < http.StatusInternalServerError
+	}
+}
+
 // callChecked calls a method, and applies checkResponse even if it panics.
 func (c *Invoker) callChecked(ctx context.Context, r *RequestCtx, in any, call grpc.UnaryHandler) (out any, err error) {
 	defer func() {
@@ -47,7 +83,7 @@ func (c *Invoker) callChecked(ctx context.Context, r *RequestCtx, in any, call g
 		if p != nil {
 			RouteCallOf(ctx).abandon(ctx)
 		}
-		err = checkResponse(ctx, err)
+		err = checkKey(ctx, err, p != nil)
 		if p == nil {
 			return
 		}
