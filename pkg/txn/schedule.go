@@ -25,12 +25,22 @@ func (s Step) step() Step { return s }
 // The name belongs to the given instance, which need not exist, and has at most 512 bytes. The call replaces any other
 // with that name. A call with an empty name can be neither replaced nor cancelled.
 //
+// Deleting the instance cancels its named calls, except those that the same transaction schedules, and those from
+// [Outliving]. If a saga undoes the deletion, they are scheduled again.
+//
 // The calls of one instance run one at a time, in the order of their times, and then in the order in which they were
 // scheduled. A saga starts in that order, but later calls do not wait for its steps.
 func ScheduleCall(concern, key, name string, call AnyStep) TypedStep[*rkcyv1.Empty] {
-	payload := scheduledCall{name: name, call: call.step()}
+	_, outlives := call.(outliving)
+	payload := scheduledCall{name: name, call: call.step(), outlives: outlives}
 	return timerStep(concern, key, CommandSchedule, payload)
 }
+
+// Outliving marks a call for [ScheduleCall] that stays scheduled if the instance that names it is deleted. By the time
+// that it runs, the key may belong to another instance.
+func Outliving(call AnyStep) AnyStep { return outliving{call} }
+
+type outliving struct{ AnyStep }
 
 // CancelCall returns a step that cancels the call that [ScheduleCall] has given a name, if there is one. If the
 // transaction commits, that call has either committed earlier, or never takes effect. A saga can be cancelled in this
@@ -50,9 +60,12 @@ func timerStep(concern, key, command string, payload proto.Message) TypedStep[*r
 // scheduledCall stands in for a payload that the platform builds when the step is called.
 type scheduledCall struct {
 	*rkcyv1.Empty
-	name string
-	call Step
+	name     string
+	call     Step
+	outlives bool
 }
 
 // ScheduledCall returns the arguments of ScheduleCall.
-func (s scheduledCall) ScheduledCall() (name string, call Step) { return s.name, s.call }
+func (s scheduledCall) ScheduledCall() (name string, call Step, outlives bool) {
+	return s.name, s.call, s.outlives
+}

@@ -118,7 +118,6 @@ func (Credits) DeleteAccount(tx txn.Tx, in *pb.DeleteAccountRequest) (*emptypb.E
 		return nil, err
 	}
 	if len(keys) == 0 {
-		accounts.CancelCall(id, "delete") // if a client has called again, a batch may still be scheduled
 		accounts.Delete(id)
 		return &emptypb.Empty{}, nil
 	}

@@ -87,7 +87,7 @@ func (c *Command) Execute(call *modelapi.Call, out *modelapi.Effect) (abort *txn
 	}
 	if err == nil {
 		out.Version = cmp.Or(out.Change.GetAfter(), w.Current).GetVersion()
-		return nil
+		return followLifetime(call, out)
 	}
 	w.Decoded = nil // the handler may have modified it
 	mayQuoteInstance := c.raw == nil && w.Current.GetVersion() > 0

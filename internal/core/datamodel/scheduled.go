@@ -55,6 +55,9 @@ func newScheduled(call *modelapi.Call, in *rkcyv1.SchedulePayload) *rkcyv1.Trans
 			Concern: s.GetConcern(), Key: s.GetKey(), Name: cmp.Or(in.GetName(), id.String()), Saga: in.GetSaga(),
 		},
 	}
+	// The retry of a best-effort call has a name, but not one that the application has given.
+	isNamed := in.GetName() != "" && parent.GetCall().GetFunction() != txnstate.DeliveryFunction
+	t.Scheduled.EndsWithInstance = isNamed && !in.GetOutlives()
 	if parent.GetEndUser() { // an anonymous user's address is not a part of its txn.Caller
 		t.Caller = parent.GetCaller()
 	}

@@ -20,6 +20,8 @@ type Load struct {
 	concern string
 	// keys is sorted.
 	keys []string
+	// listing is like fetch.listing.
+	listing bool
 	// window is the time for which idempotency records are kept.
 	window time.Duration
 
@@ -27,8 +29,9 @@ type Load struct {
 	calls *callLoad
 
 	// Run sets one of these results.
-	rows   Rows
-	lookup KeyLookup
+	rows     Rows
+	lookup   KeyLookup
+	listings map[string]listing
 
 	// The remaining fields belong to the engine's goroutine.
 
@@ -43,6 +46,8 @@ func (l *Load) Run(db Database) {
 	switch {
 	case l.calls != nil:
 		l.calls.calls, l.calls.err = db.LoadCalls(l.calls.query)
+	case l.listing:
+		l.listings = listAll(db, l.concern, l.keys)
 	case l.concern == "":
 		l.lookup = db.LoadKeys(l.keys, l.window)
 	default:
@@ -52,8 +57,9 @@ func (l *Load) Run(db Database) {
 
 // loadQueue holds the fetches that wait for a Load of one table.
 type loadQueue struct {
-	// concern is like Load.concern.
+	// concern and listing are as in Load.
 	concern string
+	listing bool
 	fetches []*fetch
 	// running is the number of the queue's Loads that have not ended.
 	running int
@@ -68,9 +74,9 @@ type loadQueues struct {
 }
 
 func (qs *loadQueues) add(concern string, f *fetch) {
-	i := slices.IndexFunc(qs.all, func(q *loadQueue) bool { return q.concern == concern })
+	i := slices.IndexFunc(qs.all, func(q *loadQueue) bool { return q.concern == concern && q.listing == f.listing })
 	if i < 0 {
-		i, qs.all = len(qs.all), append(qs.all, &loadQueue{concern: concern})
+		i, qs.all = len(qs.all), append(qs.all, &loadQueue{concern: concern, listing: f.listing})
 	}
 	qs.all[i].fetches = append(qs.all[i].fetches, f)
 	qs.size++
@@ -109,7 +115,7 @@ func (e *Engine) Loads() (loads []*Load) {
 
 // start returns a Load for the oldest fetches of a queue, or nil if none of them is still needed.
 func (l *loader) start(q *loadQueue) *Load {
-	load := &Load{concern: q.concern, loader: l, queue: q}
+	load := &Load{concern: q.concern, listing: q.listing, loader: l, queue: q}
 	for len(q.fetches) > 0 && len(load.keys) < maxLoadKeys {
 		l.queues.size--
 		switch f := shift(&q.fetches); {

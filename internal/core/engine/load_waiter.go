@@ -55,7 +55,9 @@ func (w *loadWaiter) deadlineMs() int64 {
 type partitionLoads struct {
 	// instances and lookups map the keys of instances, and idempotency keys, to their fetches.
 	instances, lookups map[string]*fetch
-	waiters            map[*loadWaiter]struct{}
+	// listings maps the keys of instances to the fetches of their stored calls.
+	listings map[string]*fetch
+	waiters  map[*loadWaiter]struct{}
 	// bytes is the size of the waiting visits.
 	bytes int64
 	// expiryMs is a lower bound for the deadlines of the waiters, in Unix ms.
@@ -86,7 +88,8 @@ func (l *partitionLoads) forgetFailure(key string) {
 
 func newPartitionLoads() partitionLoads {
 	return partitionLoads{
-		instances: map[string]*fetch{}, lookups: map[string]*fetch{}, waiters: map[*loadWaiter]struct{}{}, expiryMs: never,
+		instances: map[string]*fetch{}, lookups: map[string]*fetch{}, listings: map[string]*fetch{},
+		waiters: map[*loadWaiter]struct{}{}, expiryMs: never,
 	}
 }
 
@@ -155,6 +158,8 @@ func (lw *loadWaiters) request(p *partition, v *rkcyv1.Visit, kind txnstate.Kind
 			fetches = append(fetches, l.request(p, target.GetKey()))
 		} else if f := p.loads.awaitedFetch(target.GetKey()); f != nil {
 			// The instance is in memory, but earlier visits still wait for it.
+			fetches = append(fetches, f)
+		} else if f := p.loads.listings[target.GetKey()]; f != nil && isPage(target) { // see pager.List
 			fetches = append(fetches, f)
 		}
 	}

@@ -32,6 +32,8 @@ type fetch struct {
 	instanceRef
 	// lookup is true if the key is an idempotency key.
 	lookup bool
+	// listing is true if the fetch reads the instance's stored calls instead of its row.
+	listing bool
 	// filtered is true if the partition has had a filter ever since the request. If the row is missing, the engine
 	// therefore learns when another program inserts it.
 	filtered bool
@@ -106,13 +108,17 @@ func (l *loader) end(f *fetch) {
 		delete(f.part.loads.lookups, f.key)
 		return
 	}
-	delete(f.part.loads.instances, f.key)
+	if f.listing {
+		delete(f.part.loads.listings, f.key)
+	} else {
+		delete(f.part.loads.instances, f.key)
+	}
 	l.ended = append(l.ended, f.instanceRef) // it stays retained, or it could be evicted before its waiters have run
 }
 
 // drop forgets the fetches of a partition. Those in a queue or in a running Load are skipped when they would start.
 func (l *loader) drop(p *partition) {
-	l.fetches -= len(p.loads.instances) + len(p.loads.lookups)
+	l.fetches -= len(p.loads.instances) + len(p.loads.lookups) + len(p.loads.listings)
 	p.loads.dropped = true
 }
 
@@ -148,6 +154,9 @@ func (l *loader) endBatch() {
 	}
 	l.ended = slices.Delete(l.ended, 0, len(l.ended))
 	clear(l.failed)
+	for _, p := range l.env.sorted {
+		p.dropListings()
+	}
 	l.env.cache.DropAbsent()
 }
 
@@ -237,6 +246,10 @@ func (l *loader) apply(f *fetch, load *Load) {
 	p := f.part
 	if f.lookup {
 		l.lookups[f.instanceRef] = &load.lookup
+		return
+	}
+	if f.listing {
+		p.timers.CompleteListing(f.key, load.listings[f.key].calls, load.listings[f.key].err)
 		return
 	}
 	if err := load.rows.ErrOf(f.key); err != nil {

@@ -13,7 +13,7 @@ import (
 // transaction visits that page next. The pages that the call has already opened are locked meanwhile, which keeps them
 // in the cache, so each visit gets further.
 
-// pager implements modelapi.Pages for the call that is running.
+// pager implements modelapi.Pages and modelapi.NamedCalls for the call that is running.
 type pager struct {
 	run *run
 	// of is the entry of the call.

@@ -95,6 +95,10 @@ func (d *details) appendCalls(response []byte, calls []*rkcyv1.Step, level detai
 
 // reduce returns what a level keeps of s. The result is valid until the next call.
 func (d *details) reduce(s *rkcyv1.Step, level detail) *rkcyv1.Step {
+	if len(s.GetResult().GetCancelled()) > 0 { // they are the requests of other transactions, and of other callers
+		s = codec.Clone(s)
+		s.Result.Cancelled = nil
+	}
 	if level == complete || level == recorded && len(s.GetPayload()) <= maxRecordedPayload {
 		return s
 	}

@@ -36,6 +36,7 @@ func TestListedCallsLoseOnlyTheirValues(t *testing.T) {
 		s.Result = setEveryField(&rkcyv1.StepResult{})
 		s.Payload, s.OmittedPayloadBytes = make([]byte, maxRecordedPayload+1), 0
 		want := &rkcyv1.StepList{Steps: []*rkcyv1.Step{proto.CloneOf(s), {}}}
+		want.Steps[0].Result.Cancelled = nil
 		if level == outline {
 			want.Steps[0].Payload, want.Steps[0].Result.Value = nil, nil
 		}

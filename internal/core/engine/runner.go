@@ -35,7 +35,7 @@ func (r *runner) run(in *run, e *entry, c modelapi.Command, s *rkcyv1.Step) (add
 	v := in.v
 	r.pager = pager{in, e}
 	r.call = modelapi.Call{
-		Visit: v, Step: s, Instance: &e.Copy, Pages: &r.pager, Cache: in.x.loader, Schedule: e.part.site,
+		Visit: v, Step: s, Instance: &e.Copy, Pages: &r.pager, Cache: in.x.loader, Schedule: e.part.site, Named: &r.pager,
 		Config: r.env.configSet, Indexes: r.env.indexes, Limits: r.env.cfg.effectLimits(), Arena: &r.arena,
 	}
 	r.effect = modelapi.Effect{}
@@ -61,6 +61,10 @@ func (r *runner) run(in *run, e *entry, c modelapi.Command, s *rkcyv1.Step) (add
 	// The command's own error is a result, which the function may handle and a replay must see again.
 	if out.Err != nil {
 		s.Result.Error = txnstate.ErrorToProto(txnstate.StepError(out.Err, s))
+	}
+	if len(out.Cancelled) > 0 {
+		s.Result.Cancelled = out.Cancelled
+		v.Txn.Wire = max(v.GetTxn().GetWire(), txnstate.WireRestoresCalls)
 	}
 	in.writePages(s, out.Pages)
 	if out.Change == nil && out.Calls == nil { // it has only read, or has failed

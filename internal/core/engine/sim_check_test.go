@@ -476,6 +476,8 @@ func TestSimulationFinds(t *testing.T) {
 		"calls loaded right after a takeover": func(s *sim) { s.runScheduled(); s.disable(failpoint.CallBarrier) },
 		"calls loaded from outdated rows":     func(s *sim) { s.runScheduled(); s.disable(failpoint.CallChanges) },
 		"calls that overtake stored ones":     func(s *sim) { s.runScheduled(); s.disable(failpoint.CallOrder) },
+		"deletions that miss stored calls":    func(s *sim) { s.runScheduled(); s.disable(failpoint.CallListings) },
+		"closed keys without a record":        func(s *sim) { s.retryEagerly(); s.disable(failpoint.KeyClosing) },
 		"time that is taken at submission":    func(s *sim) { s.runPrograms(); s.disable(failpoint.AttemptTime) },
 		"commits that are too large":          func(s *sim) { s.shrink(); s.disable(failpoint.SizeLimits) },
 	} {

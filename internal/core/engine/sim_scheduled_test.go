@@ -30,6 +30,7 @@ const (
 	fireName = "scheduled.Fire"
 	noteName = "scheduled.Note"
 	idleName = "scheduled.Idle"
+	dropName = "scheduled.Drop"
 )
 
 // simScheduled is the workload.
@@ -50,6 +51,9 @@ type simScheduled struct {
 	// got a definite response.
 	hooks    map[string]string
 	answered map[string]bool
+	// drops is the set of the sagas that delete an item and are undone, and restored that of the tokens which they have restored.
+	drops    map[txn.ID]bool
+	restored map[string]bool
 	// seen counts the kinds of events, to show that the runs exercise them.
 	seen map[string]int
 }
@@ -61,7 +65,7 @@ func (s *sim) runScheduled() {
 	s.scheduled = &simScheduled{
 		sim: s, current: map[string]string{}, planned: map[string]uint64{}, noted: map[string]uint64{},
 		cancelled: map[string]bool{}, called: map[txn.ID]simCallName{}, seen: map[string]int{},
-		hooks: map[string]string{}, answered: map[string]bool{},
+		hooks: map[string]string{}, answered: map[string]bool{}, drops: map[txn.ID]bool{}, restored: map[string]bool{},
 	}
 	s.concerns, s.edge.keys, s.env.steadiness = nil, 2*s.edge.keys, s.rng.IntN(4)
 	// Most runs evict nearly every call that the database has, because it is too distant or because memory is full.
@@ -69,7 +73,8 @@ func (s *sim) runScheduled() {
 	s.database.callBytes = [...]int64{1500, 6000, 0}[s.rng.IntN(3)]
 	var err error
 	s.functions, err = txnfunc.NewSet(txn.NewFunction(planName, planCall), txn.NewFunction(fireName, fireCall),
-		txn.NewSaga(noteName, noteCall), txn.NewFunction(idleName, func(_ txn.Tx, in *list) (*list, error) { return in, nil }))
+		txn.NewSaga(dropName, dropItem), txn.NewSaga(noteName, noteCall),
+		txn.NewFunction(idleName, func(_ txn.Tx, in *list) (*list, error) { return in, nil }))
 	s.must(err)
 	for _, c := range simConcerns {
 		def := enginetest.ListDefinition(c)
@@ -84,6 +89,10 @@ func (s *sim) runScheduled() {
 // invent returns the call of a transaction, whose request has a key and a token.
 func (w *simScheduled) invent(x *simTxn) txn.Step {
 	in := item{key: w.sim.key(w.sim.rng.IntN(w.sim.edge.keys)), group: x.id.String()}
+	if scopeOf(in.key) == "alpha" && draw(in.group, "drop", 6) == 0 {
+		x.saga, w.drops[x.id] = true, true
+		return txn.Invoke[*list](txn.Function{Name: dropName, Saga: true}, in.list()).Step
+	}
 	return txn.Invoke[*list](txn.Function{Name: planName}, in.list()).Step
 }
 
@@ -149,6 +158,10 @@ func scheduleToken(tx txn.Tx, key, token string) {
 
 func planCall(tx txn.Tx, in *list) (*list, error) {
 	key, token := itemOf(in).key, itemOf(in).group
+	if scopeOf(key) == "alpha" && draw(token, "delete", 4) == 0 { // the call must not reach the new item
+		txn.Call(tx, itemStep("alpha", txn.CommandDelete, item{key: key}))
+		return txn.Call(tx, itemStep("alpha", txn.CommandCreate, item{key: key})).Get()
+	}
 	if draw(token, "cancel", 4) == 0 {
 		txn.Call(tx, txn.CancelCall(scopeOf(key), key, "call"))
 		return txn.Call(tx, itemStep("alpha", "Set", item{key: key})).Get()
@@ -177,6 +190,17 @@ func fireCall(tx txn.Tx, in *list) (*list, error) {
 	return nil, txn.Errorf(errcode.FailedPrecondition, "the call fails on purpose")
 }
 
+// dropItem deletes an item, and then fails. The item comes back with its token, and so must the call.
+func dropItem(s txn.Saga, in *list) (*list, error) {
+	if _, err := txn.Call(s, itemStep("alpha", txn.CommandDelete, item{key: itemOf(in).key})).Get(); err != nil {
+		return nil, err
+	}
+	if err := s.Sleep(time.Duration(draw(itemOf(in).group, "sleep", 3)) * 100 * time.Millisecond); err != nil {
+		return nil, err
+	}
+	return nil, txn.Errorf(errcode.FailedPrecondition, "the saga fails on purpose")
+}
+
 func noteCall(s txn.Saga, in *list) (*list, error) {
 	if err := s.Sleep(time.Duration(draw(itemOf(in).group, "sleep", 2)) * time.Second); err != nil {
 		return nil, err
@@ -194,6 +218,16 @@ func (w *simScheduled) callOf(t *rkcyv1.Transaction) (key, token string, isNote 
 	return itemOf(in).key, itemOf(in).group, t.GetCall().GetFunction() == noteName
 }
 
+// itemIn decodes an instance. One that does not exist has no tokens.
+func (w *simScheduled) itemIn(instance *rkcyv1.Instance) item {
+	if instance.GetVersion() == 0 {
+		return item{}
+	}
+	l := &list{}
+	w.sim.unmarshal(instance.GetValue(), l)
+	return itemOf(l)
+}
+
 // remember checks and records a committed change.
 func (w *simScheduled) remember(concern string, c *rkcyv1.Change) {
 	w.checkOrder(concern, c)
@@ -203,9 +237,15 @@ func (w *simScheduled) remember(concern string, c *rkcyv1.Change) {
 	if c.GetKey() == "" {
 		return
 	}
-	after := &list{}
-	w.sim.unmarshal(c.GetAfter().GetValue(), after)
-	fired, next := itemOf(after).group, itemOf(after).name
+	after := w.itemIn(c.GetAfter())
+	fired, next := after.group, after.name
+	if w.drops[txn.ID(c.GetTxnId())] {
+		w.current[c.GetKey()], w.restored[next] = next, true
+		if next != "" {
+			w.seen["restored"]++
+		}
+		return
+	}
 	switch _, repeated := w.noted[fired]; {
 	case concern == "beta" && repeated:
 		w.sim.fail("the saga of %s has run twice", fired)
@@ -217,6 +257,8 @@ func (w *simScheduled) remember(concern string, c *rkcyv1.Change) {
 		w.sim.fail("the call %s has run, although its name belongs to %q", fired, w.current[c.GetKey()])
 	case fired != "":
 		w.seen["ran"]++
+	case w.current[c.GetKey()] != "" && c.GetOrigin() == rkcyv1.Origin_ORIGIN_REPLACED:
+		w.seen["deleted"]++
 	case w.current[c.GetKey()] != "":
 		w.seen["cancelled or replaced"]++
 	}
@@ -274,6 +316,8 @@ func (w *simScheduled) checkOrder(concern string, c *rkcyv1.Change) {
 // countLoad counts a query for stored calls. w may be nil.
 func (w *simScheduled) countLoad(load *Load) {
 	switch l := load.calls; {
+	case w != nil && load.listing:
+		w.seen["listing"]++
 	case w == nil, l == nil, len(l.calls) == 0:
 	case l.query.KeysOnly:
 		w.seen["filter"]++
@@ -311,7 +355,8 @@ func (w *simScheduled) checkCut(cut uint64) {
 	}
 	for _, t := range pending {
 		switch key, token, isNote := w.callOf(t); {
-		case t.GetCall().GetFunction() == planName, t.GetCall().GetFunction() == idleName:
+		case t.GetCall().GetFunction() == planName, t.GetCall().GetFunction() == idleName,
+			t.GetCall().GetFunction() == dropName:
 		case t.GetCall().GetFunction() == txnstate.DeliveryFunction:
 			hooks[token] = true
 		case isNote:
@@ -324,9 +369,8 @@ func (w *simScheduled) checkCut(cut uint64) {
 		}
 	}
 	for k := range w.sim.edge.keys {
-		key, row := w.sim.key(k), &list{}
-		w.sim.unmarshal(w.sim.database.rows["alpha/"+key].GetValue(), row)
-		want := itemOf(row).name
+		key := w.sim.key(k)
+		want := w.itemIn(w.sim.database.rows["alpha/"+key]).name
 		if mayBeGone := isFailingToken(want) || w.cancelled[want]; calls[key] != want && (calls[key] != "" || !mayBeGone) {
 			w.sim.fail("the database at cut number %d has the call %q for %s, want %q", cut, calls[key], key, want)
 		}
@@ -361,7 +405,8 @@ func (w *simScheduled) check() error {
 			seen[sent] = true
 			letters[token]++
 			w.seen["dead letter"]++
-			if !isFailingToken(token) || letters[token] > 1 || q.GetTxn().GetScheduled() != nil ||
+			repeated := letters[token] > 1 && !w.restored[token] // a call can panic, lose its name, and be restored
+			if !isFailingToken(token) || repeated || q.GetTxn().GetScheduled() != nil ||
 				!strings.Contains(q.GetReason(), `"call"`) {
 				errs = append(errs, fmt.Errorf("unexpected dead letter for %s: %v", token, q))
 			}
@@ -428,7 +473,7 @@ func TestSimulationScheduledCalls(t *testing.T) {
 	t.Logf("%d seeds: %v", last-first+1, seen)
 	for _, kind := range []string{
 		"ran", "cancelled or replaced", "saga", "dead letter", "in a cut", "ahead of a due call",
-		"page", "shared page", "filter", "loaded by id", "retried hook",
+		"page", "shared page", "filter", "loaded by id", "retried hook", "deleted", "restored", "listing",
 	} {
 		if seen[kind] == 0 && *simSeed == 0 {
 			t.Errorf("the runs had no event of kind %q", kind)

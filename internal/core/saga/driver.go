@@ -137,6 +137,7 @@ func (Driver) Committed(p driver.Partition, v *rkcyv1.Visit, result *rkcyv1.Step
 		v.Saga.Bytes += int64(markerSize(m.To))
 	}
 	trackOwnVersions(v)
+	result.Cancelled = cancelledCalls(v)
 	return afterStep(p, v, result)
 }
 

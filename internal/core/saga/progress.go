@@ -45,6 +45,14 @@ func changesInstance(call *rkcyv1.Step) bool {
 	return call.GetAccess() == rkcyv1.Access_ACCESS_WRITE
 }
 
+// cancelledCalls returns the value of StepResult.cancelled for the unit of v, whose function may have made several deletions.
+func cancelledCalls(v *rkcyv1.Visit) (calls []*rkcyv1.CallChange) {
+	for _, s := range v.GetSteps() {
+		calls = append(calls, s.GetResult().GetCancelled()...)
+	}
+	return calls
+}
+
 // hasUndo reports whether a failure of v's transaction would have to run compensations.
 func hasUndo(v *rkcyv1.Visit) bool {
 	return slices.ContainsFunc(v.GetSaga().GetSteps(), txnstate.NeedsUndo)

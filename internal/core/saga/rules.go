@@ -41,6 +41,9 @@ func (d Driver) CheckResult(v *rkcyv1.Visit, result *rkcyv1.StepResult, recordBy
 	for _, s := range innerCalls(v) {
 		n += txnstate.StepSize(s)
 	}
+	for _, c := range cancelledCalls(v) {
+		n += len(c.GetName()) + len(c.GetTxn()) + txnstate.FieldOverhead
+	}
 	for _, at := range v.GetParticipants() {
 		n += markerSize(at)
 	}

@@ -21,6 +21,10 @@ import (
 // CommandClaim is the built-in command with which a scheduled call releases its name. It fails if the call has lost it.
 const CommandClaim = "rkcy.claim"
 
+// WireRestoresCalls is the protocol version of a saga that has StepResult.cancelled. An older processor would undo the
+// step without restoring the calls.
+const WireRestoresCalls = 2
+
 // HolderVisit is the value of Visit.visit in a holder. No other visit of the transaction has it.
 const HolderVisit = math.MaxUint32
 
@@ -91,7 +95,7 @@ func ScheduledForMs(t *rkcyv1.Transaction) int64 {
 }
 
 // schedulePayload returns the payload of txn.CommandSchedule.
-func schedulePayload(name string, s txn.Step) (*rkcyv1.SchedulePayload, error) {
+func schedulePayload(name string, s txn.Step, outlives bool) (*rkcyv1.SchedulePayload, error) {
 	if s.ReadOnly() {
 		return nil, errors.New("the scheduled call is read-only, so it would have no effect")
 	}
@@ -104,7 +108,7 @@ func schedulePayload(name string, s txn.Step) (*rkcyv1.SchedulePayload, error) {
 		return nil, errors.New("an external command can be scheduled only if it has the option best_effort; " +
 			"schedule a saga that calls it")
 	}
-	p := &rkcyv1.SchedulePayload{Name: name, Call: &rkcyv1.Step{}, Saga: s.Saga, NotBeforeMs: max(startMs, 0)}
+	p := &rkcyv1.SchedulePayload{Name: name, Call: &rkcyv1.Step{}, Saga: s.Saga, NotBeforeMs: max(startMs, 0), Outlives: outlives}
 	s.Saga, s.NotBefore = false, time.Time{}
 	payload, err := (*Arena)(nil).EncodeStep(p.GetCall(), &s, s.IsExternal)
 	if err != nil {

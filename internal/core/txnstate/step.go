@@ -125,7 +125,9 @@ func (a *Arena) encodePayload(m proto.Message, keepUnknown bool) (encoded proto.
 		return m, []byte{}, nil
 	case interface{ PayloadError() error }:
 		return nil, nil, special.PayloadError()
-	case interface{ ScheduledCall() (string, txn.Step) }:
+	case interface {
+		ScheduledCall() (string, txn.Step, bool)
+	}:
 		var err error
 		if m, err = schedulePayload(special.ScheduledCall()); err != nil {
 			return nil, nil, err
@@ -231,7 +233,7 @@ func StepSize(s *rkcyv1.Step) int {
 	const framing = 43 // tags and lengths of the usual fields, the access and the version
 	const timeBytes = 10
 	if s.GetPrecondition() != nil || s.GetWait() != nil || s.GetExternal() || s.GetResult().GetError() != nil ||
-		len(s.GetCalls()) > 0 {
+		len(s.GetCalls()) > 0 || len(s.GetResult().GetCancelled()) > 0 {
 		return proto.Size(s) + framing
 	}
 	n := len(s.GetFunction()) + len(s.GetConcern()) + len(s.GetKey()) + len(s.GetCommand()) + len(s.GetPayload()) +

@@ -63,7 +63,7 @@ func TestTimesAreRoundedTowardSafety(t *testing.T) {
 		t.Errorf("got %v, %v", got, err)
 	}
 	for start, want := range map[time.Time]int64{time.UnixMicro(1_000_200): 1001, {}: 0} {
-		if call, err := schedulePayload("n", txn.Step{Function: "f", NotBefore: start}); err != nil || call.GetNotBeforeMs() != want {
+		if call, err := schedulePayload("n", txn.Step{Function: "f", NotBefore: start}, false); err != nil || call.GetNotBeforeMs() != want {
 			t.Errorf("%v: got %v, %v; want %d", start, call, err, want)
 		}
 	}
@@ -72,7 +72,7 @@ func TestTimesAreRoundedTowardSafety(t *testing.T) {
 // A client may choose the time with a Timestamp, whose seconds overflow as milliseconds: 1<<62 would start at once.
 func TestStartTimeOutOfRangeIsRefused(t *testing.T) {
 	for _, seconds := range []int64{1 << 62, 1<<63/1000 - 1, 1 << 40, -1 << 62} {
-		if got, err := schedulePayload("n", txn.Step{Function: "f", NotBefore: time.Unix(seconds, 0)}); err == nil {
+		if got, err := schedulePayload("n", txn.Step{Function: "f", NotBefore: time.Unix(seconds, 0)}, false); err == nil {
 			t.Errorf("%d s: got %v, %v", seconds, got, err)
 		}
 	}

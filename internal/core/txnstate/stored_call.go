@@ -64,6 +64,16 @@ type StoredCall struct {
 	Txn []byte
 }
 
+// NamedCall is a scheduled call of a known instance, wherever it is kept.
+type NamedCall struct {
+	Name  string
+	Order CallOrder
+	// Txn is set only if the call has Scheduled.ends_with_instance. It must not be modified.
+	Txn *rkcyv1.Transaction
+	// MayHaveEnded is set if the call is known only from a database that is behind.
+	MayHaveEnded bool
+}
+
 // CallTotals summarizes the scheduled calls of one Concern in a database.
 type CallTotals struct {
 	Calls int64

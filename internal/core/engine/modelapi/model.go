@@ -56,6 +56,7 @@ type Call struct {
 	Cache    Cache
 	// Schedule holds the committed scheduled calls of the instance's partition.
 	Schedule Schedule
+	Named    NamedCalls
 	// Config is the value of engine.Input.Config, which the engine only passes on.
 	Config any
 	// Indexes is the argument of the last call of engine.Engine.SetIndexes.
@@ -90,6 +91,13 @@ type Schedule interface {
 	ScheduledID(key, name string) (id txn.ID, found bool)
 	// CheckRoom returns an error if adding the scheduled call t would exceed the quota of its end user.
 	CheckRoom(t *rkcyv1.Transaction) *txn.Error
+}
+
+// NamedCalls gives a command that writes the committed scheduled calls of its instance.
+type NamedCalls interface {
+	// List returns them in their order, and may leave out those without a name. If some have yet to be read from the
+	// database, it returns none. The call then has no effect, whatever it returns, and is executed again later.
+	List() ([]txnstate.NamedCall, *txn.Error)
 }
 
 // Pages gives a command further instances of its Concern, over which the state of its instance is spread. Their keys
@@ -155,6 +163,8 @@ type Effect struct {
 	Pages []*rkcyv1.Change
 	// Calls, if not nil, replaces Copy.Calls.
 	Calls []*rkcyv1.CallChange
+	// Cancelled becomes StepResult.cancelled.
+	Cancelled []*rkcyv1.CallChange
 	// Steps run before the next call of the transaction that depends on them. Each must have an Owner.
 	Steps []*rkcyv1.Step
 	// Deferred steps run once the function has returned. If Defers is set, they replace those of all earlier calls on

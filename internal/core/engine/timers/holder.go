@@ -17,6 +17,8 @@ type holder struct {
 	id    txn.ID
 	name  string
 	order txnstate.CallOrder
+	// endsWithInstance is as in rkcyv1.Scheduled.
+	endsWithInstance bool
 	// agendaIndex is the holder's place in the heap of its agenda, and evictableIndex that in stored.evictable, or -1.
 	agendaIndex, evictableIndex int
 }
@@ -82,6 +84,7 @@ func (q *Queue) CheckQuota(t *rkcyv1.Transaction, overQuota map[string]bool) *tx
 func (q *Queue) addHolder(t *Timer) {
 	call := t.Visit.GetTxn()
 	h := &holder{id: t.ID(), name: call.GetScheduled().GetName(), order: txnstate.OrderOf(call), evictableIndex: -1}
+	h.endsWithInstance = call.GetScheduled().GetEndsWithInstance()
 	if other := q.Holder(t.Key, h.name); other != nil { // Replace removes the old holder first
 		invariant.Fail(q.partition, "the scheduled calls %s and %s of instance %q have the same name", other.ID(), h.id, t.Key)
 	}

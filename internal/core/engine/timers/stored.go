@@ -37,6 +37,8 @@ type stored struct {
 	filterEnd txnstate.CallOrder
 	// blocked is the set of due holders that a stored call of their instance may precede.
 	blocked map[*Timer]struct{}
+	// listings has the listings by instance key.
+	listings map[string]*Listing
 }
 
 type callChange struct {
@@ -53,6 +55,7 @@ const maxFilterKeys = 2_000_000
 func newStored() stored {
 	return stored{
 		cursor: txnstate.LastCallOrder(), unflushed: map[callName]uint64{}, filter: &sketch.BloomSet{}, blocked: map[*Timer]struct{}{},
+		listings: map[string]*Listing{},
 	}
 }
 
@@ -124,6 +127,7 @@ func (q *Queue) Replace(key, name string, t *Timer, change uint64) {
 		q.Remove(old)
 	}
 	q.MarkUnflushed(key, name, change)
+	q.stored.outdate(callName{key, name})
 	if t != nil {
 		q.Load(t)
 	}
@@ -163,6 +167,7 @@ func (q *Queue) Flushed(applied uint64) {
 			continue
 		}
 		delete(s.unflushed, c.callName)
+		s.outdate(c.callName) // the query of a listing may have begun before the change
 		if t := q.holders.byName[c.callName]; t != nil {
 			s.unflushedBytes -= t.bytes
 			s.unpin(t)
@@ -203,6 +208,7 @@ func (q *Queue) Evict(r Retention) bool {
 	if order.Before(s.cursor) { // invariant 2
 		q.setCursor(order)
 	}
+	q.keepListed(t)
 	q.Remove(t)
 	return true
 }
