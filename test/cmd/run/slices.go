@@ -90,10 +90,11 @@ var quick = slice{"quick", "the quick tests", slices.Concat(
 
 // check is the second part of "make check". It has the tests that push and remainder
 // leave out, and repeats some of the others with the race detector or on Apache Kafka.
-var check = slice{"check", "programs, browsers, long procedures, random workloads, the race detector and Apache Kafka", []call{
+var check = slice{"check", "programs, upgrades, browsers, long procedures, random workloads, the race detector and Apache Kafka", []call{
+	short("test/upgrade").uncached(),
 	short("test/e2e"),
 	short("test/inprocess").only(procedureTests),
-	short(checkedSuites...).without("test/e2e"),
+	short(checkedSuites...).without("test/e2e", "test/upgrade"),
 	shortRace("internal/processor"),
 	short("internal/core/engine").only(variantTests),
 	short("internal/storage/pg").only(serverTests),
@@ -114,7 +115,7 @@ var check = slice{"check", "programs, browsers, long procedures, random workload
 // checkedSuites lists the packages that remainder leaves to check. They run other programs, or random
 // workloads on live platforms.
 var checkedSuites = []string{
-	"test/e2e", "test/isolation", "test/differential", "test/faults", "test/access", "test/openapiclient",
+	"test/e2e", "test/isolation", "test/differential", "test/faults", "test/access", "test/openapiclient", "test/upgrade",
 }
 
 // testTools lists the packages that only support tests and builds. Remainder leaves them to check too, because a change to
@@ -123,10 +124,11 @@ var testTools = []string{"test/cmd/...", "test/internal/...", "internal/testkit/
 
 // The tests of other packages that push and remainder leave to check.
 const (
-	browserTests = "^TestBrowser"                                                                    // they run Chromium
-	consoleTests = "^Test(Console|ConsoleWithLogRouting|Shop|Exchange|ReadmeCommands|TwoPlatforms)$" // they build and run the examples
-	projectTests = "^TestNew$"                                                                       // it builds a new project
+	browserTests = "^TestBrowser" // they run Chromium
+	projectTests = "^TestNew$"    // it builds a new project
 
+	// consoleTests build and run the examples, or a new project.
+	consoleTests = "^Test(Console|ConsoleWithLogRouting|Shop|Exchange|ReadmeCommands|TwoPlatforms|AccountPages)$"
 	// frontEndTests install Vite, and build a project with it.
 	frontEndTests = "^TestFrontEndBuilds$"
 	// variantTests are the simulations with other workloads and faults than those of TestSimulation.
@@ -185,6 +187,13 @@ func (c call) skip(tests string) call {
 	return c
 }
 
+// uncached returns c without the cache of test results. The go command would not notice a change to a program that the
+// tests build, or to a file of another module.
+func (c call) uncached() call {
+	c.flags = slices.Concat(c.flags, []string{"-count=1"})
+	return c
+}
+
 // onKafka returns c on one Apache Kafka broker.
 func (c call) onKafka() call {
 	c.brokers = 1
@@ -196,11 +205,11 @@ func (c call) onKafka() call {
 var lessGC = []string{"GOGC=400"}
 
 // scenarios is the part of "make gate" that follows push and check. It has one short run of each kind of long test.
-var scenarios = slice{"scenarios", "1,000 simulated seeds; faults, a restore and a rollback on three brokers", []call{
+var scenarios = slice{"scenarios", "1,000 simulated seeds; faults, an upgrade, a restore and a rollback on three brokers", []call{
 	simulation("^TestSimulation$", 1000),
 	{
 		packages: []string{"test/faults"}, env: []string{"RKCY_CHAOS=all"}, flags: []string{"-duration=0"},
-		choice: []string{"-run", subtests("leaders", "kill", "zombie", "sagas", "live-queries")}, brokers: 3, alone: true,
+		choice: []string{"-run", subtests("leaders", "kill", "zombie", "sagas", "live-queries", "upgrade")}, brokers: 3, alone: true,
 	},
 	{packages: []string{"test/e2e"}, choice: []string{"-run", "^TestDrillPrimaryLost$"}, brokers: 3},
 	{packages: []string{"test/e2e"}, choice: []string{"-run", "^TestDrillRelease$/^field$"}, brokers: 3},
@@ -243,7 +252,7 @@ const (
 var all = []slice{
 	{"packages", "the packages that need no race detector, the guides and the browser tests", []call{
 		plain(sequential...).without(brokerClients...).skip(longSimulations + "|" + publishingTests),
-		plain("test/...").without("test/e2e", "test/isolation", "test/inprocess").skip(chaosTests),
+		plain("test/...").without("test/e2e", "test/isolation", "test/inprocess", "test/upgrade").skip(chaosTests),
 		plain("test/inprocess").only(browserTests + "|" + embeddedTests),
 		plain("internal/kafka").only(embeddedTests),
 	}},
@@ -287,6 +296,7 @@ var all = []slice{
 	}},
 	{"drill", "disasters and operator mistakes, with their remedies", []call{plain("test/e2e").only(drills).skip(releases)}},
 	{"releases", "upgrades and rollbacks under load, and a job over a million instances", []call{plain("test/e2e").only(releases)}},
+	{"upgrade", "the data and the programs of earlier releases, on Apache Kafka", []call{plain("test/upgrade").uncached().onKafka()}},
 	{"publishing", "a rehearsal of a release, with a local module proxy and a local npm registry",
 		[]call{plain("internal/tool/scaffold").only(publishingTests)}},
 	{"deployment", "vulnerabilities in dependencies, images, manifests and units",
