@@ -26,7 +26,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          fetch-depth: ${{ inputs.slice && '0' || '1' }} # a slice may need the last tag
+          fetch-depth: 0 # the upgrade tests and the linter need earlier commits
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # With micromamba, .ci/setup installs newer versions of Node.js and pg_dump than Debian has.
       - uses: mamba-org/setup-micromamba@v2
@@ -41,14 +41,6 @@ jobs:
           key: downloads-${{ hashFiles('go.sum', '*/go.sum') }}
       - if: ${{ !inputs.slice }}
         run: .ci/run
-      - if: ${{ inputs.slice }}
-        name: Let the scenario "upgrade" start from the last tag
-        run: |
-          if previous=$(git describe --tags --abbrev=0 --match 'v[0-9]*' HEAD^); then
-            echo "RKCY_CHAOS_PREVIOUS=$previous" >>"$GITHUB_ENV"
-          else
-            echo "There is no earlier tag, so the scenario is skipped."
-          fi
       - if: ${{ inputs.slice }}
         run: .ci/setup && make build && make test-all SLICE="$NAME"
         env:

@@ -25,6 +25,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	"github.com/rocketcycle/rocketcycle/test/internal/oncall"
 )
@@ -55,11 +56,26 @@ func newArena(t testing.TB, bootstrap, dsn string, change ...func(*site)) *arena
 	for _, fn := range change {
 		fn(&a.site)
 	}
-	// Retry, because freshly started brokers may be too slow for the suite's short timeouts.
-	testkit.RetryOn(t, testkit.Outage, func() error { return a.site.prepare(t.Context()) })
+	a.prepare()
 	a.oncall = oncall.Start(t)
 	a.oncall.SetStatus(a.site.status)
 	return a
+}
+
+// prepare creates or updates the topics and tables, with the site's program.
+func (a *arena) prepare() {
+	a.t.Helper()
+	// Retry, because freshly started brokers may be too slow for the suite's short timeouts.
+	testkit.RetryOn(a.t, testkit.Outage, func() error {
+		if a.site.Program == "" {
+			return a.site.prepare(a.t.Context())
+		}
+		cmd, _, err := childproc.Command(a.site.Program, envPrepare, a.site)
+		if err != nil {
+			return err
+		}
+		return oncall.Run(cmd)
+	})
 }
 
 // status does what the status command does, and returns its problems as an error.
@@ -147,7 +163,7 @@ func (a *arena) awaitCrossing() {
 func (a *arena) setRouting(routing string) {
 	a.t.Helper()
 	a.site.Routing = routing
-	testkit.RetryOn(a.t, testkit.Outage, func() error { return a.site.prepare(a.t.Context()) })
+	a.prepare()
 }
 
 // Role sets to pass to launch.
