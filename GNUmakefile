@@ -55,7 +55,7 @@ check: check-sources testrun ## run what "make test" leaves out: lint, generated
 	build/tools/testrun check
 
 .PHONY: gate
-gate: ## run what continuous integration runs: build, test, check, 1,000 simulated seeds, and short scenarios on three brokers
+gate: ## run what continuous integration runs: build, test, check, upgrades, 1,000 simulated seeds, and short scenarios on three brokers
 	CI=true $(MAKE) build
 	CI=true $(MAKE) check-sources testrun
 	CI=true build/tools/testrun gate
@@ -121,7 +121,8 @@ verify: ## fail if generated code is stale
 	$(GO) run ./internal/tool/protogen verify
 
 .PHONY: lint
-lint: ## run the pinned version of golangci-lint
+lint: ## run the pinned versions of ESLint and golangci-lint
+	tools/lint/lint.sh
 	$(GO) build -C tools -o ../build/tools/golangci-lint github.com/golangci/golangci-lint/v2/cmd/golangci-lint
 	build/tools/golangci-lint run --allow-parallel-runners ./...
 	cd test && ../build/tools/golangci-lint run --allow-parallel-runners ./...
