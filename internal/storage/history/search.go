@@ -82,9 +82,6 @@ func (q Query) terms() (all []int64, groups [][]int64) {
 	if q.Request != "" {
 		all = append(all, term(termRequest, strings.ToLower(q.Request)))
 	}
-	if q.Caller != "" {
-		all = append(all, term(termCaller, q.Caller))
-	}
 	for _, w := range words(q.Error) {
 		all = append(all, term(termError, w))
 	}
@@ -106,6 +103,10 @@ func (q Query) terms() (all []int64, groups [][]int64) {
 		about = append(about, idTerm(q.ID))
 	}
 	group(about)
+	if q.Caller != "" { // an owner field has the name without its kind, and the name may itself have a colon
+		kinds := []string{"", "jwt:", "key:", "certificate:", "schedule:", "source:"}
+		group(termsOf(kinds, func(kind string) int64 { return term(termCaller, kind+q.Caller) }))
+	}
 	group(termsOf(q.Commands, func(c Command) int64 { return term(termCommand, c.Concern, c.Name) }))
 	group(termsOf(q.Functions, func(name string) int64 { return term(termFunction, name) }))
 	if !slices.Contains(q.States, logreader.StateCommitted) {

@@ -155,6 +155,8 @@ func TestSearch(t *testing.T) {
 		}, []txn.ID{late, mine}},
 		"that committed":   {history.Query{Instances: brock, States: []string{logreader.StateCommitted}, Request: "Trade"}, []txn.ID{mine}},
 		"that was refused": {history.Query{Caller: "key:shop", States: []string{logreader.StateAborted}}, []txn.ID{late}},
+		"a caller's name":  {history.Query{Caller: "shop"}, []txn.ID{late, mine}},
+		"another kind":     {history.Query{Caller: "jwt:shop"}, nil},
 		"the next page":    {history.Query{Instances: brock, After: history.Place{Ended: slow.Time, ID: late}}, []txn.ID{mine}},
 		"a time":           {history.Query{Since: yesterday, Until: yesterday.Add(time.Minute), Caller: "key:shop"}, []txn.ID{mine}},
 		"before that time": {history.Query{Instances: brock, Until: yesterday}, nil},
