@@ -88,8 +88,8 @@ func callError(err error, addr string, opts *options, cfg Config) error {
 	case st.Code() == codes.Unauthenticated:
 		e.hint = "Add credentials with --token-file or --api-key-file."
 	case st.Code() == codes.Unimplemented && strings.HasPrefix(st.Message(), `"rkcy.admin.`):
-		e.hint = "This is a method of the admin API. Give the portal's gRPC address with --edge, " +
-			"or start the edge with --set edge.admin_api=true."
+		e.hint = "This is a method of the admin API. Give the portal's gRPC address with --edge. " +
+			"After \"make deploy\", run the command with \"go tool rkcy compose run --rm cli\"."
 	case st.Code() == codes.Unimplemented && strings.Contains(st.Message(), "is not a method of this edge"):
 		e.hint = fmt.Sprintf("The edge at %s runs another program, or another version of this one. "+
 			"If you have rebuilt the program, restart the edge.", addr)
