@@ -49,6 +49,8 @@ type manifest struct {
 	Environment string    `json:"environment"`
 	Log         string    `json:"log"`
 	CutNumber   uint64    `json:"cut_number"`
+	// Commit is the value of SOURCE_COMMIT, which "rkcy deploy" sets to the commit of the program in its image.
+	Commit string `json:"commit,omitempty"`
 	// Time is when CutNumber began, by the clock of a processor; see storageapi.Position.Time.
 	Time     time.Time `json:"time,omitzero"`
 	Diverged string    `json:"diverged,omitempty"`

@@ -48,7 +48,9 @@ type Config struct {
 
 // Take writes a backup while the platform continues to run. After a failure, it removes its files.
 func Take(ctx context.Context, cfg Config) (*Backup, error) {
-	b := &Backup{Dir: cfg.Dir, manifest: manifest{Format: format, Began: time.Now().UTC(), Checksums: map[string]string{}}}
+	b := &Backup{Dir: cfg.Dir, manifest: manifest{
+		Format: format, Began: time.Now().UTC(), Commit: os.Getenv("SOURCE_COMMIT"), Checksums: map[string]string{},
+	}}
 	if err := b.reserve(); err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "backup directory: %w", err)
 	}
