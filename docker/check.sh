@@ -25,9 +25,9 @@ fi
 go build -C tools -o "$tools/compose" github.com/compose-spec/compose-go/v2/cmd
 
 "$tools/hadolint" docker/images/*/Dockerfile
-shellcheck --external-sources docker/check.sh docker/images/build.sh docker/images/rpg/healthy test/compose/*.sh test/compose/stand-ins/*
+shellcheck --external-sources docker/check.sh docker/images/build.sh docker/images/rpg/healthy test/compose/*.sh test/compose/stand-ins/* internal/tool/deploy/stack/*.sh
 # pg_dump in the rpg's image must have the version of the servers.
-images=$(grep -rhoE '\bpostgres:[0-9]+\.[0-9]+-[a-z]+' docker/images docker/compose deploy/kubernetes internal/tool/scaffold/template | sort -u)
+images=$(grep -rhoE '\bpostgres:[0-9]+\.[0-9]+-[a-z]+' docker/images docker/compose deploy/kubernetes | sort -u)
 if [ "$(wc -l <<<"$images")" != 1 ]; then
 	echo "docker/, deploy/ and new projects must use one PostgreSQL image, but use: ${images//$'\n'/, }" >&2
 	exit 1

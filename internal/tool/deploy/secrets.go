@@ -1,22 +1,16 @@
 package deploy
 
 import (
-	"archive/tar"
-	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
 	"crypto/rand"
-	"crypto/x509"
-	"crypto/x509/pkix"
 	"encoding/base64"
-	"encoding/pem"
 	"errors"
-	"io"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"time"
+	"strings"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 )
 
@@ -27,6 +21,38 @@ const (
 	adminKeyFile = "admin.key"
 )
 
+// Files in secretsDir.
+//
+//nolint:gosec // names, not credentials
+const (
+	postgresPasswordFile = "postgres.password"
+	// backupsPasswordFile encrypts the backups in the bucket.
+	backupsPasswordFile = "backups.password"
+	// authorityFile signs the certificate of Kafka, PostgreSQL and their clients.
+	authorityFile = "authority.pem"
+	// bucketIDFile and bucketSecretFile are the bucket's access key, which the user provides.
+	bucketIDFile, bucketSecretFile = "bucket.id", "bucket.secret"
+)
+
+// checkBucketKey returns an error if there is a bucket, but no key for it. restic would look for one elsewhere.
+func (p *project) checkBucketKey() error {
+	if p.Backups.Bucket == "" {
+		return nil
+	}
+	for _, name := range []string{bucketIDFile, bucketSecretFile} {
+		path := filepath.Join(secretsDir, name)
+		text, err := reload.ReadText(path)
+		if err == nil && len(strings.Fields(string(text))) != 1 {
+			err = fmt.Errorf("%s must have one word", path)
+		}
+		if err != nil {
+			return fmt.Errorf("%w; put the ID of the bucket's access key into %s/%s, and its secret into %[2]s/%[4]s",
+				err, secretsDir, bucketIDFile, bucketSecretFile)
+		}
+	}
+	return nil
+}
+
 // createSecrets creates the secrets that are missing, and returns their paths. It never changes one.
 func (p *project) createSecrets() (created []string, err error) {
 	if err := os.MkdirAll(secretsDir, 0o700); err != nil {
@@ -36,11 +62,13 @@ func (p *project) createSecrets() (created []string, err error) {
 		name     string
 		generate func() (string, error)
 	}{
-		{"postgres.password", func() (string, error) { return rand.Text(), nil }},
+		{postgresPasswordFile, newPassword},
+		{backupsPasswordFile, newPassword},
 		{"api-keys.txt", newAdminKey},
 		{"accounts.key", newRandomKey},
 		{"gossip.keys", newRandomKey},
 		{"tunnel.pem", func() (string, error) { return newTunnelCertificate(p.name + ".prod") }},
+		{authorityFile, func() (string, error) { return newAuthority(p.name) }},
 	}
 	for _, s := range secrets {
 		path := filepath.Join(secretsDir, s.name)
@@ -78,70 +106,10 @@ func newAdminKey() (string, error) {
 	return line, writeNew(adminKeyFile, key)
 }
 
+func newPassword() (string, error) { return rand.Text(), nil }
+
 func newRandomKey() (string, error) {
 	key := make([]byte, 32)
 	_, _ = rand.Read(key) // never fails
 	return base64.StdEncoding.EncodeToString(key), nil
-}
-
-// newTunnelCertificate returns a certificate and its key in PEM. All processes share it, so it is its own authority.
-func newTunnelCertificate(dnsName string) (string, error) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		return "", err
-	}
-	template := &x509.Certificate{
-		Subject:     pkix.Name{CommonName: dnsName},
-		DNSNames:    []string{dnsName},
-		NotBefore:   time.Now().AddDate(0, 0, -1),
-		NotAfter:    time.Now().AddDate(10, 0, 0),
-		KeyUsage:    x509.KeyUsageDigitalSignature,
-		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
-	}
-	certificate, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
-	if err != nil {
-		return "", err
-	}
-	private, err := x509.MarshalPKCS8PrivateKey(key)
-	if err != nil {
-		return "", err
-	}
-	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate})) +
-		string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})), nil
-}
-
-// installSecrets is the script that puts an archive of secretsDir into the volume. The running program reloads some of the
-// files, so each is replaced by a rename. The database has only ever read its password once, so that identifies the set.
-//
-//nolint:gosec // a script, not a credential
-const installSecrets = `
-cd /secrets
-rm -rf .new && mkdir .new
-trap 'rm -rf .new' EXIT
-tar -x -m -C .new
-if [ -e postgres.password ] && ! cmp -s postgres.password .new/postgres.password; then
-	echo "This server was deployed with other secrets. Replace secrets/ and admin.key with those of whoever deployed it." >&2
-	exit 1
-fi
-sync -f .
-find .new -mindepth 1 -maxdepth 1 -exec mv -f -t . {} +
-sync -f .
-`
-
-// upload runs a script on a server, with a tar archive of a directory as its input.
-func upload(ctx context.Context, e engine, dir, script string) error {
-	r, w := io.Pipe()
-	written := make(chan error, 1)
-	go func() {
-		archive := tar.NewWriter(w)
-		err := errors.Join(archive.AddFS(os.DirFS(dir)), archive.Close())
-		_ = w.CloseWithError(err)
-		written <- err
-	}()
-	err := e.shell(ctx, script, r)
-	_ = r.Close() // the script may have failed before it has read everything
-	if failed := <-written; !errors.Is(failed, io.ErrClosedPipe) {
-		return errors.Join(failed, err)
-	}
-	return err
 }
