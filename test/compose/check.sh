@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Tests our compose stack, and the deployment of a new project; see docker/README.md. This script
+# Tests our compose stack, and the deployment of a project; see docker/README.md. This script
 # installs the missing tools, and runs each scenario in new network, mount and PID namespaces. When
 # it ends, the kernel kills its processes and removes its networks and mounts.
 #
 # SCENARIOS is stack, product, or both by default.
 # ENGINE is docker or podman, for the stack. The default is docker if dockerd is installed.
-# HOLD=1 keeps the namespaces after a failure, for nsenter, until the check is interrupted.
+# HOLD=1 keeps the namespaces after a failure, for nsenter, until the check is interrupted. The scenario "product" then
+# prints how to rerun it from a step.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 PATH=$PATH:/usr/sbin
@@ -19,8 +20,8 @@ if [ -z "${ENGINE:-}" ]; then
 	! command -v dockerd >/dev/null || ENGINE=docker
 fi
 
-packages=(aardvark-dns ca-certificates catatonit curl default-jre-headless e2fsprogs gcc iproute2 iptables jq libc6-dev
-	libeatmydata1 maven netavark podman postgresql prometheus python3 runc wget)
+packages=(aardvark-dns busybox ca-certificates catatonit curl default-jre-headless e2fsprogs gcc git iproute2 iptables jq
+	libc6-dev libeatmydata1 maven netavark podman postgresql prometheus python3 runc wget)
 missing=()
 for package in "${packages[@]}"; do
 	[[ $(dpkg-query --show --showformat='${db:Status-Status}' "$package" 2>/dev/null) == installed* ]] || missing+=("$package")
@@ -57,14 +58,24 @@ cleanup() {
 }
 trap cleanup EXIT
 
-# prepare_product creates a project as a user would, and builds the test that deploys it.
-prepare_product() {
-	go build -o "$WORK/rkcy" ./cmd/rkcy
-	"$WORK/rkcy" new shop --accounts --dir "$WORK/shop"
+# new_project CHECKOUT DIR OPTION... creates a project as a user of that checkout would.
+new_project() {
+	go run -C "$1" ./cmd/rkcy new shop --dir "$2" "${@:3}"
 	# With the packages' addresses in the lock file, the image's build finds them in this cache.
-	npm_config_cache=$WORK/npm npm_config_omit_lockfile_registry_resolved=false make -C "$WORK/shop" build
-	cp "$(from_conda caddy "$(sed -n 's/.*image: caddy://p' "$WORK/shop/compose.yaml")")" "$WORK/caddy.bin"
-	go test -C test -c -o "$WORK/product.test" ./compose
+	npm_config_cache=$WORK/npm npm_config_omit_lockfile_registry_resolved=false go tool -C "$2" rkcy page
+}
+
+# prepare_product gets all that the scenario needs from other machines.
+prepare_product() {
+	local released=$PWD/build/compose/0.1.0 # a fixed path keeps Go's build cache valid
+	mkdir -p "$released"
+	git archive 2e30bd6eb | tar -x -C "$released"
+	new_project "$released" "$WORK/old"
+	new_project "$PWD" "$WORK/new" --accounts
+	cp "$(from_conda caddy 2.11.2)" "$WORK/caddy.bin"
+	cp "$(from_conda restic 0.18.1)" "$WORK/restic.bin"
+	cp "$(from_conda rclone 1.73.3)" "$WORK/rclone"
+	go mod download -C test
 }
 
 export COMPOSE CGROUP

@@ -1,2 +1,2 @@
-// Package compose tests the deployment of a new project. "make check-compose" runs it in a private container engine.
+// Package compose tests the deployment of projects. "make check-compose" runs it in a private container engine.
 package compose

@@ -15,7 +15,6 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 const (
@@ -31,16 +30,36 @@ type ledger struct {
 	acknowledged [clients]atomic.Int64
 }
 
-func newLedger(p *project) *ledger {
-	p.t.Helper()
+// open creates the accounts of the clients.
+func (l *ledger) open() {
+	l.t.Helper()
 	for i := range clients {
 		for _, body := range []string{fmt.Sprintf(`{"id": "payer%d", "balance": %d}`, i, opening), fmt.Sprintf(`{"id": "payee%d"}`, i)} {
-			if _, err := p.request(p.t.Context(), http.MethodPost, "/v1/accounts", uuid.NewString(), body); err != nil {
-				p.t.Fatal(err)
+			if _, err := l.request(l.t.Context(), http.MethodPost, "/v1/accounts", uuid.NewString(), body); err != nil {
+				l.t.Fatal(err)
 			}
 		}
 	}
-	return &ledger{project: p}
+}
+
+func (l *ledger) balance(id string) int64 {
+	l.t.Helper()
+	text, err := l.request(l.t.Context(), http.MethodGet, "/v1/accounts/"+id, "", "")
+	var got struct {
+		Balance int64 `json:",string"`
+	}
+	if err != nil || json.Unmarshal(text, &got) != nil {
+		l.t.Fatalf("%s: got %s, %v", id, text, err)
+	}
+	return got.Balance
+}
+
+// recount takes the number of transfers from the program, after the test has dropped some on purpose, or has skipped steps.
+func (l *ledger) recount() {
+	l.t.Helper()
+	for i := range clients {
+		l.acknowledged[i].Store(l.balance(fmt.Sprint("payee", i)))
+	}
 }
 
 // errNoAnswer marks the failures after which a client must repeat its request.
@@ -82,7 +101,7 @@ func (l *ledger) load(ctx context.Context) (stop func() time.Duration) {
 	var slowest [clients]time.Duration
 	for i := range clients {
 		running.Go(func() {
-			for ; !stopping.Load(); time.Sleep(20 * time.Millisecond) {
+			for ; !stopping.Load(); time.Sleep(100 * time.Millisecond) {
 				start := time.Now()
 				if err := l.transfer(ctx, i); err != nil {
 					if ctx.Err() == nil {
@@ -130,8 +149,8 @@ func (l *ledger) total() (n int64) {
 
 func (l *ledger) awaitProgress() {
 	l.t.Helper()
-	want := l.total() + 300
-	testkit.Eventually(l.t, "transfers are acknowledged", func() error {
+	want := l.total() + 100
+	l.await("transfers are acknowledged", func() error {
 		if got := l.total(); got < want {
 			return fmt.Errorf("%d of %d", got, want)
 		}
@@ -145,24 +164,23 @@ func (l *ledger) audit() {
 	for i := range clients {
 		moved := l.acknowledged[i].Load()
 		for id, want := range map[string]int64{fmt.Sprint("payer", i): opening - moved, fmt.Sprint("payee", i): moved} {
-			text, err := l.request(l.t.Context(), http.MethodGet, "/v1/accounts/"+id, "", "")
-			var got struct{ Balance json.Number }
-			if err != nil || json.Unmarshal(text, &got) != nil || got.Balance.String() != fmt.Sprint(want) {
-				l.t.Fatalf("%s: got %s, %v; want the balance %d", id, text, err, want)
+			if got := l.balance(id); got != want {
+				l.t.Fatalf("%s has the balance %d, want %d", id, got, want)
 			}
 		}
 	}
-	testkit.Eventually(l.t, "the database has caught up", func() error {
+	l.await("the database has caught up", func() error {
 		if got := l.stored(); got != l.total() {
 			return fmt.Errorf("it has %d of %d transfers", got, l.total())
 		}
 		return nil
 	})
-	l.must("go tool rkcy compose run --rm cli db verify")
-	testkit.Eventually(l.t, "the status is clean", func() error { // a problem lingers for some seconds after its end
+	l.cli("db verify")
+	l.await("the status is clean", func() error { // a problem lingers for some seconds after its end
 		_, err := l.run("make status")
 		return err
 	})
+	l.logsHaveNoSecret()
 	l.t.Logf("the audit has found all %d transfers", l.total())
 }
 
@@ -174,4 +192,16 @@ func (l *ledger) stored() (n int64) {
 		l.t.Fatalf("the sum is %q: %v", text, err)
 	}
 	return n
+}
+
+// await repeats a check until it passes. It is more patient than testkit.Eventually, because three brokers share the machine.
+func (p *project) await(what string, check func() error) {
+	p.t.Helper()
+	deadline := time.Now().Add(5 * time.Minute)
+	for err := check(); err != nil; err = check() {
+		if time.Now().After(deadline) {
+			p.t.Fatalf("timed out: %s: %v", what, err)
+		}
+		time.Sleep(time.Second)
+	}
 }

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# Prepares a machine for product_test.go, which deploys the project in $WORK/shop, and runs that test. scenario.sh sources
-# this file.
+# Prepares a machine for the tests in this directory, which deploy the projects in $WORK, and runs them. scenario.sh
+# sources this file.
 # shellcheck disable=SC2154 # engine.sh sets build_options
 
 diagnose() {
@@ -8,11 +8,25 @@ diagnose() {
 	podman ps --all --quiet | xargs --no-run-if-empty podman logs --names --tail 30
 }
 
-# The project's files stay as they are, so the stand-ins get the names of the real images.
-sed -nE 's/^(FROM| +image:) ([a-z/]+:[^ ]+).*/\2/p' "$WORK"/shop/{Dockerfile,compose.yaml} | sort -u | while read -r image; do
-	name=${image%:*}
-	podman tag "localhost/stand-in/${name##*/}" "$image"
-done
+# name_stand_ins gives the stand-ins the names of the real images, so that no deployed file has to change.
+name_stand_ins() {
+	local image name
+	# The tag of Go's image comes from the project's go.mod.
+	podman tag localhost/stand-in/golang "golang:$(sed -nE 's/^toolchain go([0-9]+\.[0-9]+).*/\1/p' "$WORK/new/go.mod")-bookworm"
+	sed -nE 's/^(FROM| +image:) ([a-z/]+:[a-z0-9][^ ]+).*/\2/p' "$WORK"/old/{Dockerfile,compose.yaml} internal/tool/deploy/stack/* |
+		sort -u | while read -r image; do
+		name=${image%:*}
+		podman tag "localhost/stand-in/${name##*/}" "$image"
+	done
+}
+
+# run_tests [STEP] runs the tests, from the step with that name if one is given.
+run_tests() {
+	name_stand_ins &&
+		install -D test/compose/stand-ins/docker "$WORK/bin/docker" &&
+		go test -C test -c -o "$WORK/product.test" ./compose &&
+		PATH=$WORK/bin:$PATH RKCY_TEST_WORK=$WORK RKCY_TEST_FROM=${1:-} "$WORK/product.test" -test.v -test.failfast -test.timeout 2h
+}
 
 # The addresses of three servers in a private network.
 for n in 1 2 3; do
@@ -22,8 +36,18 @@ done
 for service in app cli backup kafka postgres caddy; do
 	echo "  $service: {cgroup_parent: $CGROUP}"
 done | sed '1i services:' >"$WORK/cgroup.yaml"
-printf '%s\n' "${build_options[@]}" --layers >"$WORK/build-options"
-install -D test/compose/stand-ins/docker "$WORK/bin/docker"
+echo "services: {bucket: {cgroup_parent: $CGROUP}}" >"$WORK/cgroup-bucket.yaml"
+printf '%s\n' "${build_options[@]}" --layers --volume "$WORK/npm:/opt/npm-cache" >"$WORK/build-options"
 
-step 'deploy a new project'
-PATH=$WORK/bin:$PATH RKCY_TEST_PROJECT=$WORK/shop "$WORK/product.test" -test.v -test.timeout 60m
+# The bucket is a directory that rclone serves.
+mkdir -p "$WORK/s3/backups"
+"$WORK/rclone" serve s3 --config '' --addr 127.0.0.1:9000 --auth-key bucket-id,bucket-secret "$WORK/s3" >"$WORK/s3.log" 2>&1 &
+
+step 'deploy the projects'
+mkfifo "$WORK/again"
+from=
+until run_tests "$from"; do
+	[ -n "${HOLD:-}" ] || exit 1
+	echo "to rerun the tests from a step, with the current sources: echo 'NAME OF THE STEP' >$WORK/again"
+	read -r from <"$WORK/again"
+done

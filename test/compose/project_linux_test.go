@@ -18,7 +18,7 @@ import (
 // domain gets its certificate from Caddy's own authority, because it is not public.
 const domain = "shop.localhost"
 
-// project is a new project, in which the test types commands as its README tells a user to.
+// project is a project in which the test types commands as its README tells a user to.
 type project struct {
 	t   *testing.T
 	dir string
@@ -26,6 +26,16 @@ type project struct {
 	adminKey string
 	tls      *tls.Config
 	web      *http.Client
+}
+
+// openProject returns the project that check.sh has created under the given name.
+func openProject(t *testing.T, name string) *project {
+	t.Helper()
+	work := os.Getenv("RKCY_TEST_WORK")
+	if work == "" {
+		t.Skip(`"make check-compose" runs this test`)
+	}
+	return &project{t: t, dir: filepath.Join(work, name)}
 }
 
 // run runs a command line in the project's directory, and returns its output.
@@ -50,6 +60,38 @@ func (p *project) must(line string) string {
 		p.t.Logf("%s took %v", line, took.Round(time.Second))
 	}
 	return out
+}
+
+// refuses requires a command line to fail, and to print a text.
+func (p *project) refuses(line, want string) {
+	p.t.Helper()
+	if out, err := p.run(line); err == nil || !strings.Contains(out, want) {
+		p.t.Fatalf("%s must fail and say %q; got %v:\n%s", line, want, err, out)
+	}
+}
+
+// cli runs a command of the project's program on the first server.
+func (p *project) cli(args string) string {
+	p.t.Helper()
+	return p.must("go tool rkcy compose run --rm -T cli " + args)
+}
+
+func (p *project) commit() {
+	p.t.Helper()
+	p.must("git init --quiet && git config user.name test && git config user.email test@example.com && " +
+		"git add --all && git commit --quiet --allow-empty --message change")
+}
+
+// destroy removes the containers and volumes of the server with the given number. The servers share the images, so those
+// go only with the last container.
+func (p *project) destroy(server int) {
+	p.t.Helper()
+	name := []string{"shop", "two", "three"}[server-1] // see stand-ins/docker
+	p.must("podman ps --all --quiet --filter label=com.docker.compose.project=" + name + " | xargs -r podman rm --force --time 0")
+	p.must("podman volume ls --quiet | grep ^" + name + "_ | xargs -r podman volume rm")
+	if p.must("podman ps --all --quiet") == "" {
+		p.must("podman image ls --format '{{.Repository}}:{{.Tag}}' | grep /shop: | xargs -r -I {} podman untag {} {}")
+	}
 }
 
 func (p *project) sql(query string) string {

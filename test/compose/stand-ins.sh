@@ -57,11 +57,10 @@ stand_in() {
 # make_web_stand_ins imports the stand-ins that only a project needs. Node.js may have libraries of its own, which the
 # project's Dockerfile would not copy, so the program itself goes into the stand-in for Go.
 make_web_stand_ins() {
-	local node
+	local node applet
 	node=$(readlink -f "$(command -v node)")
 	mkdir -p "$WORK/golang/opt/node" "$WORK"/node/usr/local/{bin,lib/node_modules}
 	{ echo "$node"; ldd "$node" | sed -nE 's/.* => (\S+) .*/\1/p'; } | xargs cp --parents --target-directory="$WORK/golang/opt/node"
-	cp -R "$WORK/npm" "$WORK/golang/opt/npm-cache"
 	printf '#!/bin/sh\nexec /opt/node%s "$@"\n' "$node" | install /dev/stdin "$WORK/node/usr/local/bin/node"
 	cp -RL "$(dirname "$(readlink -f "$(command -v npm)")")/.." "$WORK/node/usr/local/lib/node_modules/npm"
 	stand_in node ''
@@ -69,6 +68,12 @@ make_web_stand_ins() {
 	install -D "$WORK/caddy.bin" "$WORK/caddy/usr/local/bin/caddy"
 	mkdir "$WORK/caddy/data"
 	stand_in caddy '' "ENV PATH=$path" 'ENV XDG_DATA_HOME=/data'
+
+	install -D "$WORK/restic.bin" "$WORK/restic/usr/local/bin/restic"
+	for applet in $(busybox --list); do # the real image has no GNU tools
+		ln -s /bin/busybox "$WORK/restic/usr/local/bin/$applet"
+	done
+	stand_in restic busybox "ENV PATH=$path" # Debian's BusyBox lacks flock
 }
 
 # make_stand_ins SCENARIO VARIABLE... imports the stand-ins for a scenario. The variables are the environment of Go.
@@ -91,10 +96,10 @@ make_stand_ins() {
 	stand_in golang 'gcc libc6-dev make' "ENV PATH=$goroot/bin:$path" "${@/#/ENV }"
 
 	major=$(closure postgresql | sed -nE 's/^postgresql-([0-9]+)$/\1/p')
-	install -D test/compose/stand-ins/postgres "$WORK/postgres/usr/local/bin/entrypoint"
+	install -D test/compose/stand-ins/postgres "$WORK/postgres/usr/local/bin/docker-entrypoint.sh"
 	install -d -o 999 -g 999 "$WORK"/postgres/var/{lib/postgresql/data,run/postgresql}
 	stand_in postgres postgresql "ENV PATH=/usr/lib/postgresql/$major/bin:$path" "ENV PG_MAJOR=$major" \
-		'ENV PGDATA=/var/lib/postgresql/data' 'ENTRYPOINT ["entrypoint"]'
+		'ENV PGDATA=/var/lib/postgresql/data' 'ENTRYPOINT ["docker-entrypoint.sh"]'
 
 	java=$(readlink -f /usr/lib/jvm/default-java)
 	install -d -o 1000 -g 1000 "$WORK"/kafka/{opt/kafka/{config,libs},mnt/shared/config,var/lib/kafka/data}
