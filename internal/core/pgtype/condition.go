@@ -72,6 +72,16 @@ func ParseFilter(md protoreflect.MessageDescriptor, text string) (Condition, err
 
 // ParseFilterAt is like ParseFilter, but unless now is zero, it also accepts times relative to it, such as now-90d.
 func ParseFilterAt(md protoreflect.MessageDescriptor, text string, now time.Time) (Condition, error) {
+	return parseFilter(&filterParser{message: md, now: now}, text)
+}
+
+// parseStoredFilter is like ParseFilter for the filter of an index, whose lists may have been built with a text that
+// ParseFilter refuses as ambiguous. There, OR binds more tightly than AND, and an inner asterisk is an ordinary character.
+func parseStoredFilter(md protoreflect.MessageDescriptor, text string) (Condition, error) {
+	return parseFilter(&filterParser{message: md, stored: true}, text)
+}
+
+func parseFilter(f *filterParser, text string) (Condition, error) {
 	if len(text) > maxFilterBytes {
 		return Condition{}, fmt.Errorf("it has %d bytes; at most %d are allowed", len(text), maxFilterBytes)
 	}
@@ -79,7 +89,12 @@ func ParseFilterAt(md protoreflect.MessageDescriptor, text string, now time.Time
 	if err != nil || len(tokens) == 0 {
 		return Condition{Operator: And}, err
 	}
-	f := &filterParser{message: md, tokens: tokens, now: now}
+	// AIP-160 takes such an asterisk for a wildcard. Compared as text, it would silently find nothing.
+	if i := slices.IndexFunc(tokens, func(t filterToken) bool { return t.wildcard }); i >= 0 && !f.stored {
+		return Condition{}, fmt.Errorf(`at %q: an asterisk can only end a prefix, as in "Yoga*"; `+
+			`write \* in quotes for the character itself`, tokens[i].text)
+	}
+	f.tokens = tokens
 	c, err := f.expression(false)
 	if err == nil && len(f.tokens) > 0 {
 		err = fmt.Errorf("AND or OR is missing before %q", f.tokens[0].text)
@@ -93,6 +108,7 @@ type filterParser struct {
 	depth   int
 	values  int       // the number of values after IN so far
 	now     time.Time // zero if the filter cannot have relative times
+	stored  bool      // see parseStoredFilter
 }
 
 type filterToken struct {
@@ -100,6 +116,8 @@ type filterToken struct {
 	// word is true for an unquoted token that is not an operator. prefix is true if the token ended
 	// in an asterisk.
 	word, quoted, prefix bool
+	// wildcard is true if text has another asterisk that was not escaped.
+	wildcard bool
 }
 
 // resemblesPresenceTest reports whether a value is an unquoted null or *. Compared as text, those would silently match
@@ -117,8 +135,9 @@ func filterTokens(s string) (out []filterToken, err error) {
 		switch c := s[0]; {
 		case c == '"' || c == '\'':
 			var b strings.Builder
-			i, prefix := 1, false
+			i, prefix, wildcard := 1, false, false
 			for ; i < len(s) && s[i] != c; i++ {
+				wildcard = wildcard || prefix // the previous character was an asterisk, but not the last one
 				// Only a last asterisk that is not escaped makes a prefix, so this is decided before the escape is
 				// skipped.
 				if prefix = s[i] == '*'; s[i] == '\\' && i+1 < len(s) {
@@ -129,7 +148,7 @@ func filterTokens(s string) (out []filterToken, err error) {
 			if i >= len(s) {
 				return nil, fmt.Errorf("a quotation mark is missing after %s", s)
 			}
-			t := filterToken{text: b.String(), quoted: true}
+			t := filterToken{text: b.String(), quoted: true, wildcard: wildcard}
 			if prefix {
 				t.text, t.prefix = strings.TrimSuffix(t.text, "*"), true
 			}
@@ -150,6 +169,7 @@ func filterTokens(s string) (out []filterToken, err error) {
 			if t.prefix {
 				t.text = strings.TrimSuffix(t.text, "*")
 			}
+			t.wildcard = strings.Contains(t.text, "*")
 			out, s = append(out, t), s[n:]
 		}
 	}
@@ -178,12 +198,28 @@ func (f *filterParser) checkCase(keywords ...string) error {
 	return nil
 }
 
-// expression parses factors joined by AND, and factor parses terms joined by OR, which binds more
-// tightly in AIP-160. If their argument is true, both return the negated condition. Negation is
+// errMixed is the error for a filter that AIP-160 reads one way, and SQL and most people the other.
+var errMixed = errors.New("it mixes AND and OR without parentheses; write (a AND b) OR c, or a AND (b OR c)")
+
+// expression parses factors joined by AND, each of which consists of terms joined by OR. If its argument
+// is true, it returns the negated condition. Negation is
 // pushed down to the comparisons, each of which says what it means for NULL. As in SQL, an unset field therefore
 // meets neither closed < t nor NOT closed < t, so that no way of asking for old rows selects it.
-func (f *filterParser) expression(not bool) (Condition, error) { return f.joined(And, not, f.factor) }
-func (f *filterParser) factor(not bool) (Condition, error)     { return f.joined(Or, not, f.term) }
+func (f *filterParser) expression(not bool) (Condition, error) {
+	factors, terms := 0, 0
+	term := func(not bool) (Condition, error) {
+		terms++
+		return f.term(not)
+	}
+	c, err := f.joined(And, not, func(not bool) (Condition, error) {
+		factors++
+		return f.joined(Or, not, term)
+	})
+	if err == nil && factors > 1 && terms > factors && !f.stored {
+		err = errMixed
+	}
+	return c, err
+}
 
 func (f *filterParser) joined(word string, not bool, part func(bool) (Condition, error)) (Condition, error) {
 	c := Condition{Operator: negated(word, not)}

@@ -21,3 +21,6 @@ func (c *Codec) Planned() (names []string) {
 	}
 	return names
 }
+
+// ParseStoredFilter is the parser for the filters of indexes.
+var ParseStoredFilter = parseStoredFilter

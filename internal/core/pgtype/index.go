@@ -95,8 +95,10 @@ func NewSecondaryIndex(desc protoreflect.MessageDescriptor, i int) (*SecondaryIn
 		}
 	}
 	if where := option.GetWhere(); where != "" {
-		var err error
-		x.where, err = NewFilter(desc, where)
+		condition, err := parseStoredFilter(desc, where)
+		if err == nil {
+			x.where, err = CompileFilter(desc, condition)
+		}
 		if err != nil {
 			return nil, fmt.Errorf("\"where\": %w", err)
 		}

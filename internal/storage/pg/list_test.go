@@ -87,7 +87,7 @@ func TestListFilters(t *testing.T) {
 		`user = "*"`:                            "abc",
 		`user = ""`:                             "c",
 		`order >= 2 AND big > 0`:                "b",
-		`order = 1 OR order = 2 AND big = 5`:    "b", // OR binds more tightly than AND
+		`(order = 1 OR order = 2) AND big = 5`:  "b",
 		`order = 1 OR (order = 2 AND big = 5)`:  "ab",
 		`NOT (order = 2 AND big = 5)`:           "ac",
 		`NOT (order = 1 OR NOT big = 5)`:        "b",
@@ -122,7 +122,7 @@ func TestListFilters(t *testing.T) {
 		`unsigned <= 0 AND maybe_real = 0`:      "abc",
 		`left = "" AND maybe_flag = false`:      "abc",
 		"user\t=\nBrock":                        "a",
-		`order=1 OR order=2 AND id=a OR id="c"`: "ac",
+		`(order=1 OR order=2)AND(id=a OR id=c)`: "ac",
 	} {
 		if got := strings.Join(keys(t, target, pglist.Request{Concern: "thing", Filter: filter}), ""); got != want {
 			t.Errorf("%s: %q, want %q", filter, got, want)

@@ -46,6 +46,7 @@ func (c *collector) secondaryIndexes(concern *concernModel) {
 		stored := cmp.Or(option.GetStoredName(), option.GetName())
 		x := indexModel{option: option, i: i, name: concern.name + "_" + stored, method: camelCase(option.GetName(), true)}
 		parsed, err := pgtype.NewSecondaryIndex(d, i)
+		_, ambiguous := pgtype.ParseFilter(d, option.GetWhere()) // stricter, because an index that exists must stay usable
 		switch {
 		case concern.config:
 			c.errorf(d, "a config Concern has no table and takes no part in transactions; remove the \"index\" option")
@@ -55,6 +56,8 @@ func (c *collector) secondaryIndexes(concern *concernModel) {
 			c.errorf(d, "index %s: its stored_name %q must be in lower snake case", option.GetName(), stored)
 		case err != nil:
 			c.errorf(d, "index %s: %s", option.GetName(), err)
+		case ambiguous != nil:
+			c.errorf(d, "index %s: \"where\": %s; if the index is deployed, also give it a new stored_name", option.GetName(), ambiguous)
 		case slices.Contains(concern.methods(), x.method):
 			c.errorf(d, "index %s: its method %s has the name of a command or another index; rename the index", option.GetName(), x.method)
 		case c.reserveIndex(concern, x.name, "the lists of an index", d, "rename the index"):

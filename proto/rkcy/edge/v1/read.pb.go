@@ -286,7 +286,7 @@ type ListRequest struct {
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
 	// Filter in AIP-160 syntax, such as: player_id = "p1" AND currency.gold >= 100. It supports AND,
 	// OR, NOT, parentheses, = != < <= > >=, IN (a, b) with up to 500 values, ":" for list membership, and
-	// "abc*" for a prefix. OR has higher precedence than AND. An empty filter matches all instances.
+	// "abc*" for a prefix. Mixing AND and OR requires parentheses. An empty filter matches all instances.
 	Filter string `protobuf:"bytes,2,opt,name=filter,proto3" json:"filter,omitempty"`
 	// Sort order, such as: currency.gold desc, fullname. Ties are ordered by key, which is also the
 	// default order.
