@@ -46,7 +46,7 @@ type Cache struct {
 
 // lookup is a read of one membership, which the requests that need it meanwhile share.
 type lookup struct {
-	asked time.Time
+	asked moment
 	// done is closed once role and found are set.
 	done  chan struct{}
 	role  string
@@ -58,12 +58,12 @@ type entry struct {
 	// role is empty if the user is not a member.
 	role string
 	// asked is when the read began.
-	asked   time.Time
+	asked   moment
 	expiry  *time.Timer
 	streams map[*Stream]struct{}
 }
 
-func (e *entry) isFresh() bool { return e != nil && time.Since(e.asked) < lifetime }
+func (e *entry) isFresh() bool { return e != nil && e.asked.age() < lifetime }
 
 // New returns a Cache, or nil if the rules follow no memberships. Its streams need Run.
 func New(rules *access.Rules, read Source) *Cache {
@@ -79,12 +79,14 @@ func New(rules *access.Rules, read Source) *Cache {
 // resolution is the state of resolving the tenants of one response. It is not safe for concurrent use.
 type resolution struct {
 	// since is when the response's data had been read.
-	since time.Time
+	since moment
+	// current is true if no role counts unless its read began after that.
+	current bool
 	// paidFor is the key of the first membership that had to be read, or "".
 	paidFor string
 }
 
-func newResolution() *resolution { return &resolution{since: time.Now()} }
+func newResolution() *resolution { return &resolution{since: now()} }
 
 // admitRead returns an error if the caller cannot afford to have a membership read. The first one is part of a request that
 // has been admitted. The caller may have chosen thousands more, so its budget is checked for each of those.
@@ -102,6 +104,18 @@ func (c *Cache) Resolver(ctx context.Context) access.Resolver {
 		return nil
 	}
 	r := newResolution()
+	return func(rule *access.Rule, instance proto.Message) (txn.Caller, error) {
+		return c.resolve(ctx, rule, rule.TenantOf(instance), r, readTimeout)
+	}
+}
+
+// CurrentResolver is like Resolver, but reads each membership anew. Its caller therefore gets nothing that was committed
+// after its removal.
+func (c *Cache) CurrentResolver(ctx context.Context) access.Resolver {
+	if c == nil {
+		return nil
+	}
+	r := &resolution{since: now(), current: true}
 	return func(rule *access.Rule, instance proto.Message) (txn.Caller, error) {
 		return c.resolve(ctx, rule, rule.TenantOf(instance), r, readTimeout)
 	}
@@ -165,7 +179,7 @@ func (c *Cache) resolve(ctx context.Context, rule *access.Rule, tenant string, r
 	if key == "" {
 		return caller, nil
 	}
-	counts := func(role string, asked time.Time) bool { return rule.Admits(role) || !asked.Before(r.since) }
+	counts := func(role string, asked moment) bool { return rule.Admits(role) && !r.current || !asked.before(r.since) }
 	c.mu.Lock()
 	if e := c.entries[key]; e.isFresh() && counts(e.role, e.asked) {
 		caller.Role = e.role
@@ -209,9 +223,9 @@ func detached(ctx context.Context, timeout time.Duration) (context.Context, cont
 func (c *Cache) share(ctx context.Context, account budget.Account, key string) (l *lookup, own bool) {
 	c.mu.Lock()
 	l = c.lookups[key]
-	own = l == nil || time.Since(l.asked) >= lifetime // the result of an older one could predate a removal by too long
+	own = l == nil || l.asked.age() >= lifetime // the result of an older one could predate a removal by too long
 	if own {
-		l = &lookup{asked: time.Now(), done: make(chan struct{})}
+		l = &lookup{asked: now(), done: make(chan struct{})}
 		c.lookups[key] = l
 	}
 	c.mu.Unlock()
@@ -236,7 +250,7 @@ func (c *Cache) share(ctx context.Context, account budget.Account, key string) (
 
 // load reads memberships into the cache, and calls found for each one that it could read.
 func (c *Cache) load(ctx context.Context, keys []string, found func(role string)) {
-	asked := time.Now()
+	asked := now()
 	c.read(ctx, c.members.Concern, keys, func(key string, instance *rkcyv1.Instance) {
 		role := c.members.RoleIn(instance)
 		c.store(key, role, asked)
@@ -244,11 +258,11 @@ func (c *Cache) load(ctx context.Context, keys []string, found func(role string)
 	})
 }
 
-func (c *Cache) store(key, role string, asked time.Time) {
+func (c *Cache) store(key, role string, asked moment) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	e := c.entries[key]
-	if e != nil && asked.Before(e.asked) { // a later read has overtaken this one
+	if e != nil && asked.before(e.asked) { // a later read has overtaken this one
 		return
 	}
 	if e != nil && e.role != role {
@@ -260,7 +274,7 @@ func (c *Cache) store(key, role string, asked time.Time) {
 		c.entries[key] = e
 	}
 	e.asked = asked
-	e.expiry.Reset(lifetime - time.Since(asked))
+	e.expiry.Reset(lifetime - asked.age())
 }
 
 func (c *Cache) expire(key string) {

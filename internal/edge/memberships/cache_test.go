@@ -104,7 +104,7 @@ func (r *rig) follow(user string) <-chan error {
 				return err
 			}
 			<-ctx.Done()
-			if r.t.Context().Err() == nil && s.Send(nil) == nil {
+			if r.t.Context().Err() == nil && s.Send(ctx, nil) == nil {
 				r.t.Error("a stream that has ended can send")
 			}
 			return ctx.Err()

@@ -2,6 +2,7 @@ package memberships
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -30,6 +31,8 @@ type dependency struct {
 	key string
 	// used is true if the stream has asked for the membership since the last call of Sweep.
 	used bool
+	// confirmed is true if the transaction that has read the stream's next message has also read the membership.
+	confirmed bool
 	// limited is true if the membership counts toward the user's limit.
 	limited bool
 }
@@ -92,14 +95,21 @@ func (s *Stream) Confirm(ctx context.Context, tenant, role string) error {
 	if _, followed := s.followed[tenant]; role == "" && !followed {
 		return nil
 	}
-	return s.follow(ctx, tenant, role, true)
+	if err := s.follow(ctx, tenant, role, true); err != nil {
+		return err
+	}
+	if d, followed := s.followed[tenant]; followed {
+		d.confirmed = true
+		s.followed[tenant] = d
+	}
+	return nil
 }
 
 // Sweep ends the stream's dependence on the memberships for which it has not asked since the last call.
 func (s *Stream) Sweep() {
 	for tenant, d := range s.followed {
 		if d.used {
-			d.used = false
+			d.used, d.confirmed = false, false
 			s.followed[tenant] = d
 		} else {
 			s.leave(tenant)
@@ -123,7 +133,7 @@ func (s *Stream) follow(ctx context.Context, tenant, role string, limited bool) 
 	// A transaction can have seen a newer role than the cache. An old entry could expire before Run has read it again.
 	c.mu.Lock()
 	e := c.entries[key]
-	usable := e != nil && e.role == role && time.Since(e.asked) < lifetime-2*refreshInterval
+	usable := e != nil && e.role == role && e.asked.age() < lifetime-2*refreshInterval
 	c.mu.Unlock()
 	if !usable {
 		clean, cancel := detached(ctx, readTimeout)
@@ -164,12 +174,37 @@ func (s *Stream) leave(tenant string) {
 	delete(s.followed, tenant)
 }
 
-// Send sends a message, unless the stream has ended.
-func (s *Stream) Send(m any) error {
+// Send sends a message, unless the stream has ended. The message has nothing that was committed after the caller's removal.
+func (s *Stream) Send(ctx context.Context, m any) error {
+	s.reread(ctx)
 	if s.check() != nil {
 		return context.Canceled // as the handler's context does. Serve returns the reason
 	}
 	return s.send(m)
+}
+
+// reread reads the memberships on which the stream depends, and ends it unless they are unchanged. The cache may not know of a
+// removal yet, but a read that begins after the data was read sees every removal that precedes that data.
+func (s *Stream) reread(ctx context.Context) {
+	var keys []string
+	for _, d := range s.followed {
+		if d.role != "" && !d.confirmed {
+			keys = append(keys, d.key)
+		}
+	}
+	if len(keys) == 0 {
+		return
+	}
+	s.account.Charge(time.Duration(len(keys)) * refreshPrice)
+	clean, cancel := detached(ctx, readTimeout)
+	defer cancel()
+	var found atomic.Int64
+	s.cache.load(clean, keys, func(string) { found.Add(1) }) // another role ends the stream
+	if found.Load() < int64(len(keys)) {
+		s.cache.mu.Lock()
+		defer s.cache.mu.Unlock()
+		s.end(errUnknown())
+	}
 }
 
 // check returns the reason why the stream has ended, or nil. It does not rely on the entry's timer, because a process that

@@ -2,6 +2,7 @@ package push
 
 import (
 	"context"
+	"errors"
 
 	"google.golang.org/grpc"
 
@@ -24,11 +25,16 @@ func (s *Service) SubscribeList(in *edgev1.SubscribeListRequest, out grpc.Server
 	if err := s.cfg.Rules.CheckOpen(access.CallerFrom(out.Context()), in.GetConcern()); err != nil {
 		return err
 	}
-	return s.cfg.Members.Serve(out.Context(), out.SendMsg, func(ctx context.Context, stream *memberships.Stream) error {
-		caller, err := stream.ResolveList(ctx, s.cfg.Rules.Concern(in.GetConcern()), in.GetFilter())
+	rule := s.cfg.Rules.Concern(in.GetConcern())
+	err = s.cfg.Members.Serve(out.Context(), out.SendMsg, func(ctx context.Context, stream *memberships.Stream) error {
+		caller, err := stream.ResolveList(ctx, rule, in.GetFilter())
 		if err != nil {
 			return err
 		}
-		return h.lists.Subscribe(txn.WithCaller(ctx, caller), in, beat, stream.Send)
+		return h.lists.Subscribe(txn.WithCaller(ctx, caller), in, beat, func(event any) error { return stream.Send(ctx, event) })
 	})
+	if rule.Tenant == nil && errors.Is(err, memberships.ErrRemoved) { // a former reader still has its own instances
+		return errResubscribe()
+	}
+	return err
 }

@@ -35,7 +35,11 @@ func (s *Service) SubscribeQuery(in *edgev1.SubscribeQueryRequest, out grpc.Serv
 	})
 	// A query can involve several tenants, so only its next run can tell what is left.
 	if errors.Is(err, memberships.ErrRemoved) {
-		return txn.Errorf(errcode.Unavailable, "the caller's memberships have changed; subscribe again")
+		return errResubscribe()
 	}
 	return err
+}
+
+func errResubscribe() error {
+	return txn.Errorf(errcode.Unavailable, "the caller's memberships have changed; subscribe again")
 }

@@ -83,7 +83,7 @@ func (sub *subscriber) update(ctx context.Context) error {
 	if event == nil {
 		return nil
 	}
-	return sub.stream.Send(event)
+	return sub.stream.Send(ctx, event)
 }
 
 // awaitFirstTurn begins the turn of the first event. It waits for a result before that, so that a caller's subscriptions can
