@@ -59,6 +59,8 @@ type Call struct {
 	signature txnctx.Signature
 	repeats   repeats
 	sharing   sharing
+	// concealed is nil except in development.
+	concealed txnctx.ConcealedFunc
 }
 
 // firstVisit is a request with the parts of its visit, in one allocation. It is never reused, because a worker may still
@@ -92,6 +94,9 @@ func (c *Client) Start(ctx context.Context, call *Call, r *Request, w Waiter) er
 	}
 
 	*call = Call{client: c, id: f.id, waiter: w, blocked: call.blocked, deadline: r.Deadline, signature: f.signature}
+	if r.Caller.EndUser {
+		call.concealed = txnctx.ConcealedFuncOf(ctx)
+	}
 	if f.replyTo.GetAsksAgain() {
 		call.repeats.request = &f.Request
 	}
@@ -143,7 +148,7 @@ func (c *Client) build(ctx context.Context, f *firstVisit, r *Request) error {
 
 	t.Request, t.Caller = r.Method, r.From
 	txnstate.SetCaller(t, r.Caller)
-	t.Headers = txnctx.TraceHeaders(ctx)
+	t.Headers = txnctx.Headers(ctx)
 	f.Headers = txnctx.RecordHeaders(t.GetHeaders())
 	setSpanTxnID(ctx, f.id)
 	return nil
@@ -250,6 +255,9 @@ func (call *Call) outcomeOf(r *rkcyv1.Response) (txn.Result, error) {
 		return txn.Result{}, e.Outcome
 	}
 	if r.GetError() != nil {
+		if call.concealed != nil && r.GetStaffMessage() != "" {
+			call.concealed(r.GetStaffMessage())
+		}
 		return txn.Result{}, txnstate.ErrorFromProto(r.GetError()).With(errdetail.TxnID, txn.ID(r.GetTxnId()).String())
 	}
 	return txnstate.CommittedOf(r).Result, nil
