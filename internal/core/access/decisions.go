@@ -2,6 +2,7 @@ package access
 
 import (
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
@@ -16,14 +17,14 @@ type decision struct {
 	level    Level
 }
 
-// FilterRecording is like FilterResolving, but also returns its decisions, which refer to parts of m.
-func (rs *Rules) FilterRecording(c txn.Caller, resolve Resolver, m proto.Message) (proto.Message, *Decisions, error) {
-	v := viewer{Caller: c, resolution: &resolution{resolve: resolve}, decisions: &Decisions{}}
-	m = rs.filterFor(v, m)
-	if v.err != nil {
-		return nil, nil, v.err
+// Removed returns the type of each instance that the filter has removed, unless that was empty anyway.
+func (d *Decisions) Removed() (types []protoreflect.FullName) {
+	for _, at := range d.list {
+		if at.level == None && proto.Size(at.instance) > 0 {
+			types = append(types, proto.MessageName(at.instance))
+		}
 	}
-	return m, v.decisions, nil
+	return types
 }
 
 // HoldFor reports whether the end user c has the same levels. That costs far less than filtering the message.

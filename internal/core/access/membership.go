@@ -34,9 +34,9 @@ type Memberships struct {
 // Tenant is the instance's, and its Role is empty unless it is a member. A Resolver may block.
 type Resolver func(rule *Rule, instance proto.Message) (txn.Caller, error)
 
-// Caller returns the result of r, or c if r is nil or the rule follows no memberships.
+// Caller returns the result of r, or c if r is nil or the rule does not need its role.
 func (r Resolver) Caller(c txn.Caller, rule *Rule, instance proto.Message) (txn.Caller, error) {
-	if r == nil || rule.Members == nil {
+	if r == nil || !rule.NeedsRole(c, instance) {
 		return c, nil
 	}
 	return r(rule, instance)
@@ -232,15 +232,18 @@ func (m *Memberships) checkRoles(roles []string) error {
 
 // TenantOf returns the tenant of an instance. It returns "" if the instance is nil, or the rule has no tenant.
 func (r *Rule) TenantOf(instance proto.Message) string {
-	if instance == nil || r.Tenant == nil {
+	if instance == nil || r.TenantColumn.Field == nil {
 		return ""
 	}
 	return r.TenantColumn.Of(instance.ProtoReflect())
 }
 
 // Admits reports whether the rule shows anything to the users of a tenant who have the given role. The empty role is that
-// of a user without a membership.
+// of a user without a membership. The owners under a rule that has only readers need no role, and do not count.
 func (r *Rule) Admits(role string) bool {
+	if r.Tenant == nil && len(r.readers) > 0 {
+		return r.IsReader(role)
+	}
 	if role == "" {
 		return r.Members == nil && len(r.roles) == 0
 	}
@@ -249,19 +252,22 @@ func (r *Rule) Admits(role string) bool {
 
 // admitsWriter is like Admits for changes.
 func (r *Rule) admitsWriter(role string) bool {
+	if r.Tenant == nil { // any members are only readers
+		return true
+	}
 	return r.Admits(role) && (len(r.writeRoles) == 0 || slices.Contains(r.writeRoles, role))
 }
 
 // HoldsMemberships reports whether the rule's instances are the memberships that it follows.
 func (r *Rule) HoldsMemberships() bool {
-	return r.Members != nil && r.Members.User.Field.FullName() == r.Tenant.FullName()
+	return r.Members != nil && r.Members.User.Field.FullName() == r.TenantColumn.Field.FullName()
 }
 
 // ListsOwnMemberships reports whether a list of c has its memberships in all tenants, instead of one tenant's instances.
 func (r *Rule) ListsOwnMemberships(c txn.Caller) bool { return r.HoldsMemberships() && c.Role == "" }
 
 // ListScope returns a column that has the same value in every instance of a list of c, and that value. It is empty if c sees
-// nothing. The rule must have a tenant.
+// nothing. HasListScope must be true.
 func (r *Rule) ListScope(c txn.Caller) (_ Column, value string) {
 	switch {
 	case r.ListsOwnMemberships(c):

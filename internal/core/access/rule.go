@@ -35,13 +35,14 @@ type Rule struct {
 	Anonymous bool
 	// Owner lists the string fields that hold the names of an instance's owners.
 	Owner []protoreflect.FieldDescriptor
-	// Tenant is the string field that holds an instance's tenant, or nil. TenantColumn says which part of it does.
-	Tenant       protoreflect.FieldDescriptor
+	// Tenant is the string field that holds the tenant to which an instance is confined, or nil.
+	Tenant protoreflect.FieldDescriptor
+	// TenantColumn says which part of that field holds it. If Tenant is nil, it is the tenant of the readers, if any.
 	TenantColumn Column
-	// Members is set if the rule has a tenant, and the application has memberships. A caller must then come from a Resolver or
+	// Members is set if the rule has a TenantColumn, and the application has memberships. A caller must then come from a Resolver or
 	// its equivalent. Any other caller has no role, and so is not a member, whatever its token says.
 	Members *Memberships
-	// Private lists the fields that only callers of level Full see.
+	// Private lists the top-level fields that only callers of level Full see, including the sensitive ones.
 	Private []protoreflect.FieldDescriptor
 	// Custom is true if a predicate can lower the level that the fields above give. A query on those fields then
 	// finds a superset of the visible instances.
@@ -53,6 +54,12 @@ type Rule struct {
 	writable []protoreflect.FieldDescriptor
 	// roles and writeRoles list the roles that may see and change an instance. If one is empty, all roles may.
 	roles, writeRoles []string
+	// readers lists the roles that see the instances of other owners in their tenant.
+	readers []string
+	// partlyPrivate lists the fields within which only callers of level Full see the sensitive fields. nestsSensitive is
+	// false if those can only be in an Any.
+	partlyPrivate  []protoreflect.FieldDescriptor
+	nestsSensitive bool
 	// key is the key field, or nil if the message does not mark one.
 	key protoreflect.FieldDescriptor
 	// keyColumns is the number of columns of a composite key. It is less than 2 for any other key.
@@ -94,15 +101,18 @@ func newRule(def rkcyimpl.Concern, members *Memberships) (*Rule, error) {
 	r.keyColumns = len(columnsOf(keyOf(message)))
 	r.sensitive = CanBeSensitive(message)
 	r.secret = HasSecret(message)
-	if members == nil || r.Tenant == nil {
+	if members == nil || r.TenantColumn.Field == nil {
 		return r, nil
 	}
 	r.Members = members
-	if err := members.checkRoles(slices.Concat(r.roles, r.writeRoles)); err != nil {
+	if err := members.checkRoles(r.namedRoles()); err != nil {
 		return nil, fmt.Errorf("concern %q: %w", def.Name, err)
 	}
 	return r, nil
 }
+
+// namedRoles returns every role that the rule names.
+func (r *Rule) namedRoles() []string { return slices.Concat(r.roles, r.writeRoles, r.readers) }
 
 // concernOptions returns nil if the message is not marked as a Concern.
 func concernOptions(message protoreflect.MessageDescriptor) *rkcyv1.ConcernOptions {
@@ -121,8 +131,11 @@ func Parse(message protoreflect.MessageDescriptor, v *rkcyv1.Visibility) (*Rule,
 		Public: v.GetPublic(), Anonymous: v.GetAnonymous(), Custom: v.GetCustom(), Owner: p.strings("owner", v.GetOwner()),
 		Private: p.fields("private", v.GetPrivate()), key: keyOf(message), roles: v.GetRoles(), writeRoles: v.GetWriteRoles(),
 	}
-	r.TenantColumn = p.tenant(v.GetTenant())
+	r.TenantColumn = p.tenant("tenant", v.GetTenant())
 	r.Tenant = r.TenantColumn.Field
+	if len(p.errs) == 0 { // a misspelled owner would otherwise be reported twice
+		p.readers(r, v.GetReaders())
+	}
 	if !slices.Equal(v.GetWritable(), []string{txn.AllFields}) {
 		r.writable = p.fields("writable", v.GetWritable())
 	}
@@ -137,15 +150,17 @@ func Parse(message protoreflect.MessageDescriptor, v *rkcyv1.Visibility) (*Rule,
 		p.errorf("visibility.anonymous shows nothing, because an anonymous user owns no instance and has no tenant; " +
 			"set public without tenant")
 	}
-	if slices.Contains(r.Owner, r.Tenant) {
-		p.errorf("visibility names %q as both owner and tenant; use separate fields", r.Tenant.Name())
+	tenant := r.TenantColumn.Field
+	if slices.Contains(r.Owner, tenant) {
+		p.errorf("visibility names %q as both owner and tenant; use separate fields", tenant.Name())
 	}
 	if slices.Contains(r.Private, r.key) {
 		p.errorf("visibility.private names the key %q, which everyone who sees an instance knows; remove it", r.key.Name())
 	}
-	if slices.Contains(r.Private, r.Tenant) {
-		p.errorf("visibility.private names the tenant field %q, which everyone who sees an instance knows; remove it", r.Tenant.Name())
+	if slices.Contains(r.Private, tenant) {
+		p.errorf("visibility.private names the tenant field %q, which everyone who sees an instance knows; remove it", tenant.Name())
 	}
+	p.hideSensitive(r, v.GetShowSensitive())
 	if len(p.errs) == 0 {
 		p.checkRoles(r)
 	}
@@ -220,11 +235,11 @@ func (p *parser) strings(option string, names []string) []protoreflect.FieldDesc
 }
 
 // tenant returns the zero Column if the name is empty or invalid.
-func (p *parser) tenant(name string) Column {
+func (p *parser) tenant(option, name string) Column {
 	if column, found := keyColumn(p.message, name); found || name == "" {
 		return column
 	}
-	if fields := p.strings("tenant", []string{name}); len(fields) > 0 {
+	if fields := p.strings(option, []string{name}); len(fields) > 0 {
 		return Column{Name: name, Field: fields[0]}
 	}
 	return Column{}
@@ -273,10 +288,7 @@ func (r *Rule) DependsOnlyOnRole() bool {
 	return r.Members != nil && !r.HoldsMemberships() && !r.Custom && !r.ownersSeeMore()
 }
 
-func (r *Rule) ownersSeeMore() bool { return len(r.Owner) > 0 && (!r.Public || len(r.Private) > 0) }
-
-// OwnersOnly reports whether an end user sees only the instances that name it in an owner field.
-func (r *Rule) OwnersOnly() bool { return len(r.Owner) > 0 && !r.Public }
+func (r *Rule) ownersSeeMore() bool { return len(r.Owner) > 0 && (!r.Public || r.HasPrivate()) }
 
 // Level returns how much of an instance the caller sees. For an end user, the level of a nil instance is None.
 func (r *Rule) Level(c txn.Caller, instance proto.Message) Level {
@@ -341,9 +353,11 @@ func (r *Rule) declaredLevel(c txn.Caller, m protoreflect.Message) Level {
 			return Shared
 		}
 		return None
-	case c.Name != "" && slices.ContainsFunc(r.Owner, func(fd protoreflect.FieldDescriptor) bool { return m.Get(fd).String() == c.Name }):
+	case r.isOwner(c, m):
 		return Full
 	case r.Public, r.Tenant != nil && len(r.Owner) == 0:
+		return Shared
+	case r.IsReader(c.Role) && c.Tenant != "" && r.TenantColumn.Of(m) == c.Tenant:
 		return Shared
 	case r.Custom && len(r.Owner) == 0: // the predicate decides alone, and can only lower this level
 		return Full
@@ -363,19 +377,6 @@ func (r *Rule) customLevel(c txn.Caller, instance proto.Message) (level Level) {
 		return None
 	}
 	return r.predicate(c, instance)
-}
-
-// Mask returns an instance as a caller of level Shared sees it: without its private fields. It does not modify
-// the instance. The result shares memory with the instance, and may be the instance itself.
-//
-// Mask also drops unknown fields, which a newer program may have declared as private. It does not look for
-// instances of other Concerns within the instance; Rules.Filter does.
-func (r *Rule) Mask(instance proto.Message) proto.Message {
-	m := instance.ProtoReflect()
-	if len(m.GetUnknown()) == 0 && !slices.ContainsFunc(r.Private, m.Has) {
-		return instance
-	}
-	return copyWithout(m, r.Private).Interface()
 }
 
 // copyWithout returns a shallow copy of m that lacks the given fields, and all unknown fields.

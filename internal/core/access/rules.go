@@ -3,14 +3,12 @@ package access
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
@@ -49,7 +47,7 @@ func NewRules(defs ...rkcyimpl.Concern) (*Rules, error) {
 		case err != nil:
 		case holdsMemberships(def) && def.Name != members.Concern:
 			err = fmt.Errorf("the Concerns %q and %q both have the option membership; keep one", members.Concern, def.Name)
-		case members == nil && len(r.roles)+len(r.writeRoles) > 0:
+		case members == nil && len(r.namedRoles()) > 0:
 			err = fmt.Errorf("concern %q: visibility names roles, but no Concern has the option membership", def.Name)
 		}
 		errs = append(errs, err)
@@ -107,19 +105,14 @@ func (rs *Rules) Message(name protoreflect.FullName) *Rule {
 //
 // Instances whose rule follows memberships are removed, unless c has been resolved for their tenant.
 func (rs *Rules) Filter(c txn.Caller, m proto.Message) proto.Message {
-	return rs.filterFor(viewer{Caller: c}, m)
+	m, _ = rs.FilterResolving(c, nil, m) // only a Resolver can fail
+	return m
 }
 
 // FilterResolving is like Filter, but resolves the caller for each instance. resolve may be nil.
 func (rs *Rules) FilterResolving(c txn.Caller, resolve Resolver, m proto.Message) (proto.Message, error) {
-	if resolve == nil {
-		return rs.Filter(c, m), nil
-	}
-	r := &resolution{resolve: resolve}
-	if m = rs.filterFor(viewer{Caller: c, resolution: r}, m); r.err != nil {
-		return nil, r.err
-	}
-	return m, nil
+	m, _, err := rs.FilterResponse(c, resolve, Response{Message: m})
+	return m, err
 }
 
 // viewer is the caller for whom a message is filtered.
@@ -138,7 +131,7 @@ type resolution struct {
 }
 
 func (v viewer) levelOf(rule *Rule, instance proto.Message) Level {
-	if v.resolution != nil && v.err == nil { // after an error, FilterResolving discards the result
+	if v.resolution != nil && v.err == nil { // after an error, FilterResponse discards the result
 		v.Caller, v.err = v.resolve.Caller(v.Caller, rule, instance)
 	}
 	level := rule.Level(v.Caller, instance)
@@ -146,19 +139,6 @@ func (v viewer) levelOf(rule *Rule, instance proto.Message) Level {
 		v.decisions.list = append(v.decisions.list, decision{rule, instance, level})
 	}
 	return level
-}
-
-func (rs *Rules) filterFor(c viewer, m proto.Message) proto.Message {
-	if !c.EndUser || m == nil || !m.ProtoReflect().IsValid() {
-		return m
-	}
-	if rs == nil {
-		rs = &Rules{}
-	}
-	if out, _ := rs.filter(c, txnlimit.WithoutUnknown(m).ProtoReflect()); out != nil {
-		return out.Interface()
-	}
-	return m.ProtoReflect().New().Interface()
 }
 
 // plan says where the instances in a message type can be.
@@ -196,7 +176,7 @@ func (rs *Rules) ruleOf(d protoreflect.MessageDescriptor) *Rule {
 		return nil
 	}
 	if r, err := Parse(d, options.GetVisibility()); err == nil {
-		if r.Tenant != nil {
+		if r.TenantColumn.Field != nil {
 			r.Members = rs.members
 		}
 		return r
@@ -232,8 +212,8 @@ func (rs *Rules) filter(c viewer, m protoreflect.Message) (out protoreflect.Mess
 		if level == None {
 			return nil, true
 		}
-		if level == Shared && slices.ContainsFunc(p.rule.Private, m.Has) {
-			m, changed = copyWithout(m, p.rule.Private), true
+		if level == Shared && p.rule.needsMask(m) {
+			m, changed = p.rule.maskedCopy(m), true
 		}
 	}
 	return rs.filterFields(c, m, p, changed)

@@ -48,7 +48,7 @@ func (r *Rule) Masks(ctx context.Context) bool {
 
 // CanBeSensitive reports whether a message of type d can hold a sensitive field, also within an Any.
 func CanBeSensitive(d protoreflect.MessageDescriptor) bool {
-	return protowalk.HasField(d, func(fd protoreflect.FieldDescriptor) bool { return sensitive.Field(fd) || protowalk.IsAny(fd) })
+	return protowalk.HasField(d, maybeSensitive)
 }
 
 // MaskSensitive returns a copy of m in which the sensitive fields at any depth are masked. The copy has no unknown
@@ -211,13 +211,19 @@ func isMaskText(v protoreflect.Value) bool {
 }
 
 // UnmaskedPaths returns the paths with which an update must copy fields from an instance that its client has read masked,
-// so that the sensitive fields that are still masked keep their values. paths is the client's update mask, and is
-// not modified.
+// so that the text fields that are still masked keep their values. paths is the client's update mask, and is not modified.
 //
-// If the mask names nothing but masked fields, it is returned as it is. No edited copy of an instance looks like that, so
-// this is how a client clears a field whose masked form is "unset".
+// Any other sensitive field that is unset may be masked, or be meant to be cleared, so it is an error. The exception is an
+// update mask that names nothing else, because no edited copy of an instance looks like that.
 func UnmaskedPaths(instance proto.Message, paths []string) ([]string, error) {
 	m, expanded := instance.ProtoReflect(), paths
+	namesMore := func(path string) bool {
+		in, _, hidden := resolve(m, path)
+		return hidden == nil || isText(hidden) || in.Has(hidden)
+	}
+	if !slices.ContainsFunc(paths, namesMore) {
+		return paths, nil
+	}
 	if slices.Equal(paths, []string{txn.AllFields}) {
 		expanded = pathsBelow("", m.Descriptor())
 		if key := keyOf(m.Descriptor()); key != nil {
@@ -230,8 +236,6 @@ func UnmaskedPaths(instance proto.Message, paths []string) ([]string, error) {
 		return nil, err
 	case len(kept) > 0:
 		return kept, nil
-	case slices.Equal(paths, expanded):
-		return paths, nil
 	}
 	return nil, txn.Errorf(errcode.InvalidArgument, "there is nothing to change: every field is masked").
 		With(errdetail.Field, "update_mask")
@@ -243,10 +247,11 @@ func withoutMasked(root protoreflect.Message, paths []string) (kept []string, _ 
 		switch {
 		case fd == nil: // the update reports it
 			kept = append(kept, path)
+		case hidden != nil && !isMasked(m, hidden):
+			kept = append(kept, path)
+		case hidden != nil && isText(hidden): // only a mask has that text, so the field is unchanged
 		case hidden != nil:
-			if !isMasked(m, hidden) {
-				kept = append(kept, path)
-			}
+			return nil, errAmbiguous(path, "leave it out of the update to keep its value, or name it alone in update_mask to clear it")
 		// Masking never removes a message that is not sensitive itself, so a missing one is meant to be cleared.
 		case !m.Has(fd) || !CanBeSensitive(fd.Message()) && !protowalk.IsAny(fd):
 			kept = append(kept, path)
@@ -278,7 +283,7 @@ func resolve(root protoreflect.Message, path string) (m protoreflect.Message, fd
 			}
 			m = m.Get(fd).Message()
 		}
-		fd = m.Descriptor().Fields().ByName(protoreflect.Name(name))
+		fd = fieldNamed(m.Descriptor(), name)
 		if fd == nil {
 			return m, nil, nil
 		}

@@ -77,9 +77,7 @@ func (rs *Rules) viewOwned(c txn.Caller, rule *Rule, instance proto.Message) (va
 	}
 	m := instance.ProtoReflect()
 	if level == Shared {
-		for _, fd := range rule.Private {
-			m.Clear(fd)
-		}
+		rule.clearPrivate(m)
 	}
 	return rs.encode(c, m, level)
 }

@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
 )
 
 // Terms returns the form in which a platform publishes the rule of a message: what it grants to end users, each with a
@@ -25,7 +27,11 @@ func (r *Rule) Terms(message protoreflect.MessageDescriptor) (terms []string) {
 	add(r.Declared() && !r.Public && len(r.Owner) == 0, "+unowned")
 	add(r.Custom, "-custom")
 	if m := r.Members; m != nil { // another column for the tenant, or another field for the role, makes other users members
-		add(true, fmt.Sprintf("-members:%s.%d.%d", m.Concern, m.Tenant.Part+1, m.Role.Number()))
+		members := fmt.Sprintf("%s.%d.%d", m.Concern, m.Tenant.Part+1, m.Role.Number())
+		add(r.Tenant != nil, "-members:"+members)
+		for _, role := range r.readers {
+			add(true, fmt.Sprintf("+readers:%d.%d:%s:%s", r.TenantColumn.Field.Number(), r.TenantColumn.Part+1, members, role))
+		}
 	}
 	for kind, roles := range map[string][]string{"roles": r.roles, "write_roles": r.writeRoles} {
 		add(len(roles) > 0, "-"+kind)
@@ -39,6 +45,7 @@ func (r *Rule) Terms(message protoreflect.MessageDescriptor) (terms []string) {
 		add(r.Tenant == fd && r.TenantColumn.Parts == 0, fmt.Sprint("-tenant:", fd.Number()))
 		add(r.Tenant == fd && r.TenantColumn.Parts > 0, fmt.Sprintf("-tenant:%d.%d", fd.Number(), r.TenantColumn.Part+1))
 		add(slices.Contains(r.Private, fd), fmt.Sprint("-private:", fd.Number()))
+		add(slices.Contains(r.partlyPrivate, fd) && holds(fd, sensitive.Field), fmt.Sprint("-sensitive:", fd.Number()))
 		add(r.writable != nil && !slices.Contains(r.writable, fd), fmt.Sprint("-writable:", fd.Number()))
 	}
 	slices.Sort(terms)
@@ -67,7 +74,8 @@ func Looser(terms, than []string, message protoreflect.MessageDescriptor) (by []
 		_, field, _ := strings.Cut(term, ":")
 		number, _ := strconv.ParseInt(field, 10, 32)
 		absent := message != nil && WithholdsField(term) && message.Fields().ByNumber(protoreflect.FieldNumber(number)) == nil
-		if strings.HasPrefix(term, "-") && !slices.Contains(terms, term) && !absent {
+		covered := strings.HasPrefix(term, "-sensitive:") && slices.Contains(terms, "-private:"+field)
+		if strings.HasPrefix(term, "-") && !slices.Contains(terms, term) && !absent && !covered {
 			by = append(by, term)
 		}
 	}
@@ -76,5 +84,6 @@ func Looser(terms, than []string, message protoreflect.MessageDescriptor) (by []
 
 // WithholdsField reports whether a term keeps end users from seeing or from writing one field.
 func WithholdsField(term string) bool {
-	return strings.HasPrefix(term, "-private:") || strings.HasPrefix(term, "-writable:")
+	kind, _, _ := strings.Cut(term, ":")
+	return kind == "-private" || kind == "-sensitive" || kind == "-writable"
 }

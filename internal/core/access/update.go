@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
 )
 
 // PrepareUpdate checks the paths with which the end user c wants to copy fields of in to an instance, and returns the
@@ -50,6 +51,10 @@ func (r *Rule) PrepareUpdate(all *Rules, c txn.Caller, instance, in proto.Messag
 		if !mayChange || sets && v.mayDisplace(fd) {
 			return nil, errField(fd, "end users may not change the field %s of a %s; leave it out, or send its current value",
 				fd.Name(), md.Name())
+		}
+		if v.mayErase(fd, path) {
+			return nil, errField(fd, "writing %s could erase a sensitive value that the caller does not see; "+
+				"leave it out, or name only its other fields", path)
 		}
 		apply = append(apply, path)
 	}
@@ -90,7 +95,17 @@ func (r *Rule) viewOf(all *Rules, c txn.Caller, instance proto.Message) view {
 
 // mayHide reports whether the view can lack some or all of a field's value.
 func (v view) mayHide(fd protoreflect.FieldDescriptor) bool {
-	return v.level < Full && slices.Contains(v.rule.Private, fd) || slices.Contains(v.nesting, fd)
+	private := slices.Contains(v.rule.Private, fd) || slices.Contains(v.rule.partlyPrivate, fd)
+	return v.level < Full && private || slices.Contains(v.nesting, fd)
+}
+
+// mayErase reports whether a path that begins with fd includes a nested sensitive field that the view lacks.
+func (v view) mayErase(fd protoreflect.FieldDescriptor, path string) bool {
+	if v.level == Full || !slices.Contains(v.rule.partlyPrivate, fd) {
+		return false
+	}
+	_, last, hidden := resolve(v.visible, path)
+	return hidden != nil || last != nil && holds(last, sensitive.Field)
 }
 
 // mayDisplace reports whether setting fd could clear a member of its oneof that end users may not change.

@@ -14,7 +14,7 @@ import (
 
 // SeesAll reports whether a caller of the given level sees every field of an instance.
 func (r *Rule) SeesAll(level Level) bool {
-	return level == Full || level == Shared && len(r.Private) == 0
+	return level == Full || level == Shared && len(r.Private) == 0 && !r.nestsSensitive
 }
 
 // MayWrite reports whether the end user c, who has the given level, may change an instance.

@@ -47,7 +47,7 @@ func (s *Concern) permit(v *rkcyv1.Visit, c *Command, step *rkcyv1.Step, instanc
 	}
 	var err error
 	switch {
-	case s.rule.Members != nil && (c.External != nil || txnstate.Unit(v).GetWait() != nil):
+	case s.rule.NeedsRole(caller, instance) && (c.External != nil || txnstate.Unit(v).GetWait() != nil):
 		err = s.errOutsideTransaction()
 	case s.Definition.IndexOf != nil:
 		p.denial = s.checkScan(caller, step)

@@ -120,6 +120,10 @@ func (s *Concern) callerAt(v *rkcyv1.Visit, step *rkcyv1.Step, instance proto.Me
 	if !s.followsMembers(v) {
 		return c, nil
 	}
+	// Under a rule whose members are only readers, owners need no role, and neither does a new instance.
+	if s.indexedRule == nil && (!s.rule.NeedsRole(c, instance) || s.rule.Tenant == nil && step.GetCommand() == txn.CommandCreate) {
+		return c, nil
+	}
 	c.Tenant = s.tenantOf(step, instance)
 	members := cmp.Or(s.indexedRule, s.rule).Members
 	key := members.Key(c.Tenant, c.Name)

@@ -47,7 +47,7 @@ func (w *window) terms() (terms []term) {
 		return term{"rule " + c.Name, func(m protoreflect.Message) any { return c.Of(m) }, value}
 	}
 	switch {
-	case w.audience.EndUser && w.rule.OwnersOnly() && !w.rule.ListsOwnMemberships(w.audience):
+	case w.audience.EndUser && w.rule.OwnersOnly(w.audience) && !w.rule.ListsOwnMemberships(w.audience):
 		for _, fd := range w.rule.Owner {
 			terms = append(terms, ruleTerm(access.Column{Name: string(fd.Name()), Field: fd}, w.audience.Name))
 		}
@@ -58,7 +58,7 @@ func (w *window) terms() (terms []term) {
 			terms = append(terms, term{e.Name, e.Value, value})
 		}
 		return terms
-	case w.audience.EndUser && w.rule.Tenant != nil:
+	case w.audience.EndUser && w.rule.HasListScope(w.audience):
 		return []term{ruleTerm(w.rule.ListScope(w.audience))}
 	}
 	// Every row satisfies this term, so the window is offered every change.

@@ -149,7 +149,7 @@ func (v viewer) send(ctx context.Context, update []*part, s *state, send func(an
 // event returns the event of a part. It is shared, unless the caller sees more of its rows than the audience does.
 func (v viewer) event(ctx context.Context, p *part, s *state) (*dispatch.Prepared, error) {
 	w := v.window
-	personal := v.caller.EndUser && v.caller != w.audience && len(w.rule.Private) > 0 &&
+	personal := v.caller.EndUser && v.caller != w.audience && w.rule.HasPrivate() &&
 		slices.ContainsFunc(p.rows, func(r placed) bool { return w.rule.Level(v.caller, r.message) == access.Full })
 	if e := p.shared(); e != nil && !personal {
 		return e, nil

@@ -4,7 +4,6 @@ import (
 	"context"
 	"runtime"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -12,7 +11,6 @@ import (
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
@@ -117,13 +115,13 @@ func newWindow(s pgtype.Selection, limit int, rules *access.Rules, caller txn.Ca
 		slices.ContainsFunc(s.Sorter.Order, func(o pgtype.Order) bool { return w.isPrivate(o.Path) }) {
 		w.level = access.Full
 	}
-	w.masks = caller.EndUser && (len(w.rule.Private) > 0 || rules.Nests(s.New()))
+	w.masks = caller.EndUser && (w.rule.HasPrivate() || rules.Nests(s.New()))
 	switch {
 	case !caller.EndUser:
 		w.audience = txn.Caller{}
 	// The rows, or what is shown of them, depend on the user, so the audience stays the caller.
-	case w.rule.Custom, w.rule.OwnersOnly(), w.rule.ListsOwnMemberships(caller), w.level == access.Full, rules.Nests(s.New()):
-	case w.rule.Tenant != nil:
+	case w.rule.Custom, w.rule.OwnersOnly(caller), w.rule.ListsOwnMemberships(caller), w.level == access.Full, rules.Nests(s.New()):
+	case w.rule.HasListScope(caller):
 		w.audience = txn.Caller{EndUser: true, Tenant: caller.Tenant, Role: caller.Role}
 	default:
 		w.audience = txn.Caller{EndUser: true}
@@ -131,10 +129,7 @@ func newWindow(s pgtype.Selection, limit int, rules *access.Rules, caller txn.Ca
 	return w
 }
 
-func (w *window) isPrivate(p pgtype.Path) bool {
-	top, _, _ := strings.Cut(p.Name, ".")
-	return slices.ContainsFunc(w.rule.Private, func(fd protoreflect.FieldDescriptor) bool { return string(fd.Name()) == top })
-}
+func (w *window) isPrivate(p pgtype.Path) bool { return w.rule.IsPrivate(p.Name, p.Sensitive) }
 
 // includes reports whether a row is a member.
 func (w *window) includes(r *row) bool {

@@ -2,6 +2,9 @@ package memberships
 
 import (
 	"context"
+	"slices"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
@@ -11,27 +14,34 @@ import (
 )
 
 // ResolveList returns the caller in ctx as a rule must see it for a list. If the rule follows memberships, the filter must name
-// one tenant, or select the caller's own memberships. The result restricts the list to that, whatever else the filter says.
-// c may be nil.
+// one tenant, or select the caller's own memberships or, if owners need not be members, its own instances. The result
+// restricts the list to that, whatever else the filter says. c may be nil.
 func (c *Cache) ResolveList(ctx context.Context, rule *access.Rule, filter string) (txn.Caller, error) {
 	caller := access.CallerFrom(ctx)
 	if !caller.EndUser || rule.Members == nil {
 		return caller, nil
 	}
-	condition, err := pgtype.ParseFilter(rule.Tenant.ContainingMessage(), filter)
+	condition, err := pgtype.ParseFilter(rule.TenantColumn.Field.ContainingMessage(), filter)
 	if err != nil {
 		return caller, errFilter(errcode.InvalidArgument, "%w", err)
 	}
-	if rule.HoldsMemberships() && required(condition, rule.Members.User) == caller.Name {
+	onlyReaders := rule.Tenant == nil
+	ownMemberships := rule.HoldsMemberships() && required(condition, rule.Members.User) == caller.Name
+	if ownMemberships || onlyReaders && requiresOwner(condition, rule, caller.Name) {
 		caller.Tenant, caller.Role = "", ""
 		return caller, nil
 	}
 	name, tenant := rule.TenantColumn.Name, required(condition, rule.TenantColumn)
+	// No index finds the instances of all the tenants of a reader, and a list of only its own would silently lack those.
+	if tenant == "" && onlyReaders {
+		return caller, errFilter(errcode.InvalidArgument, `it must name one tenant, as in %s = "acme", or yourself, as in %s = %q`,
+			name, rule.Owner[0].Name(), caller.Name)
+	}
 	if tenant == "" {
 		return caller, errFilter(errcode.InvalidArgument, `it must name one tenant, as in %s = "acme"`, name)
 	}
 	caller, err = c.resolve(ctx, rule, tenant, newResolution(), readTimeout)
-	if err == nil && !rule.Admits(caller.Role) {
+	if err == nil && !onlyReaders && !rule.Admits(caller.Role) {
 		err = errFilter(errcode.PermissionDenied,
 			"you are not a member of %s %q, or your role there does not allow this list", name, tenant)
 	}
@@ -49,6 +59,20 @@ func required(c pgtype.Condition, column access.Column) string {
 		}
 	}
 	return ""
+}
+
+// requiresOwner reports whether every instance that satisfies a condition has the given name in an owner field.
+func requiresOwner(c pgtype.Condition, rule *access.Rule, name string) bool {
+	switch c.Operator {
+	case "=":
+		isField := func(fd protoreflect.FieldDescriptor) bool { return string(fd.Name()) == c.Path.Name }
+		return c.Value == name && slices.ContainsFunc(rule.Owner, isField)
+	case pgtype.And:
+		return slices.ContainsFunc(c.Terms, func(term pgtype.Condition) bool { return requiresOwner(term, rule, name) })
+	case pgtype.Or:
+		return !slices.ContainsFunc(c.Terms, func(term pgtype.Condition) bool { return !requiresOwner(term, rule, name) })
+	}
+	return false
 }
 
 func errFilter(code errcode.Code, format string, args ...any) error {

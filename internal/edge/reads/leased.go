@@ -3,6 +3,8 @@ package reads
 import (
 	"context"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
@@ -64,10 +66,14 @@ func (s *Service) ReadLeased(ctx context.Context, concern, key string) (_ txn.Re
 // erased just before it joined. One of the two is therefore read before and after the other, and must not have changed.
 func (s *Service) withMembership(ctx context.Context, concern, key string, first *rkcyv1.Instance) (*rkcyv1.Instance, txn.Caller) {
 	caller, rule := access.CallerFrom(ctx), s.cfg.Rules.Concern(concern)
-	tenant, ok := tenantOf(ctx, rule, first)
+	instance, ok := decode(ctx, rule, first)
 	if !ok {
 		return nil, caller
 	}
+	if !rule.NeedsRole(caller, instance) {
+		return first, caller
+	}
+	tenant := rule.TenantOf(instance)
 	caller.Tenant = tenant
 	memberKey := rule.Members.Key(caller.Tenant, caller.Name)
 	if memberKey == "" { // nobody can be such a member, and the rule may still show the instance
@@ -84,7 +90,7 @@ func (s *Service) withMembership(ctx context.Context, concern, key string, first
 		return second, caller
 	}
 	// A busy instance changes between any two reads, but a membership rarely does.
-	if now, ok := tenantOf(ctx, rule, second); !ok || now != tenant {
+	if now, ok := decode(ctx, rule, second); !ok || rule.TenantOf(now) != tenant {
 		return nil, caller
 	}
 	if s.cached(ctx, rule.Members.Concern, memberKey).GetVersion() != membership.GetVersion() {
@@ -93,14 +99,14 @@ func (s *Service) withMembership(ctx context.Context, concern, key string, first
 	return second, caller
 }
 
-// tenantOf returns the tenant of an instance, unless the caller in ctx has left or cannot afford to have it decoded.
-func tenantOf(ctx context.Context, rule *access.Rule, stored *rkcyv1.Instance) (tenant string, ok bool) {
+// decode decodes an instance, unless the caller in ctx has left or cannot afford that.
+func decode(ctx context.Context, rule *access.Rule, stored *rkcyv1.Instance) (_ proto.Message, ok bool) {
 	turn, err := beginTurn(ctx, len(stored.GetValue()))
 	if err != nil {
-		return "", false
+		return nil, false
 	}
 	defer turn.End()
-	return rule.TenantOf(rule.Decode(stored.GetValue())), true
+	return rule.Decode(stored.GetValue()), true
 }
 
 // cached reads an instance from its owner's cache. It returns nil if the instance does not exist, or cannot be read there.

@@ -7,8 +7,10 @@ import (
 
 	"google.golang.org/protobuf/compiler/protogen"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -35,7 +37,7 @@ func (c *collector) visibility(concern *concernModel) {
 	}
 	for _, f := range concern.message.Fields {
 		isRole := memberships != nil && f.Desc == memberships.Role
-		if (isRole || f.Desc == rule.Tenant || slices.Contains(rule.Owner, f.Desc)) && fieldOptions(f).GetTransient() {
+		if (isRole || f.Desc == rule.TenantColumn.Field || slices.Contains(rule.Owner, f.Desc)) && fieldOptions(f).GetTransient() {
 			c.errorf(f.Desc, "the visibility rule depends on the field, so it must be stored; remove the \"transient\" option")
 		}
 	}
@@ -80,6 +82,24 @@ func (c *collector) endUserMethod(m *protogen.Method, d *directModel, anonymous 
 	case assigns && len(concernOptions(d.concern.message).GetVisibility().GetWritable()) == 0:
 		c.errorf(m.Desc, "the rpc would let end users set every field of a %s; "+
 			"list the fields that they may set in visibility.writable, or use writable: \"*\" to allow all", name)
+	case assigns:
+		c.writableReferences(m, d.concern.message)
+	}
+}
+
+// writableReferences checks that end users can see the parents to which a crud method lets them refer.
+func (c *collector) writableReferences(m *protogen.Method, child *protogen.Message) {
+	writable := concernOptions(child).GetVisibility().GetWritable()
+	for _, f := range child.Fields {
+		parent := child.Desc.ParentFile().Messages().ByName(protoreflect.Name(fieldOptions(f).GetRefersTo()))
+		if parent == nil || !slices.Contains(writable, string(f.Desc.Name())) && !slices.Contains(writable, txn.AllFields) {
+			continue
+		}
+		options, _ := proto.GetExtension(parent.Options(), rkcyv1.E_Concern).(*rkcyv1.ConcernOptions)
+		if options != nil && options.GetVisibility() == nil {
+			c.errorf(m.Desc, "the rpc lets end users set %s, but they see no %s, so they could refer to none; "+
+				"give that Concern a visibility rule, or leave the field out of visibility.writable", f.Desc.Name(), parent.Name())
+		}
 	}
 }
 

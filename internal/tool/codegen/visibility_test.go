@@ -461,6 +461,19 @@ func TestInvalidVisibilityIsRejected(t *testing.T) {
 		members(membership, `tenant: "org"`):                                  "give themselves any role",
 		members(membership, `owner: "user"`):                                  "give themselves any role",
 
+		rule(`owner: "user", readers: {tenant: "realm"}`):                               "needs a tenant and roles",
+		rule(`owner: "user", readers: {tenant: "relm", roles: "a"}`):                    `visibility.readers.tenant names "relm"`,
+		rule(`tenant: "realm", readers: {tenant: "realm", roles: "a"}`):                 "needs owner without public",
+		rule(`owner: "user", tenant: "id", readers: {tenant: "realm", roles: "a"}`):     "the same as visibility.tenant",
+		rule(`owner: "user", private: "realm", readers: {tenant: "realm", roles: "a"}`): `names the tenant field "realm"`,
+		rule(`public: true, show_sensitive: "total"`):                                   "has no sensitive value",
+
+		source(`index: {name: "x", where: "total = 1 AND user = a OR user = b"}`, ""): "mixes AND and OR",
+
+		strings.Replace(source(`visibility: {owner: "user", writable: "realm"}`, open+"option (rkcy.v1.crud) = CREATE;"),
+			"realm = 5; }", `realm = 5 [(rkcy.v1.field).refers_to = "Realm"]; }
+			message Realm { option (rkcy.v1.concern) = {}; string id = 1 [(rkcy.v1.field).key = true]; }`, 1): "they see no Realm",
+
 		rule(`tenant: "realm", private: "realm"`):              `names the tenant field "realm"`,
 		source(`config: true, visibility: {custom: true}`, ""): "needs a handler",
 

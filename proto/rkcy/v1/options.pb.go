@@ -366,7 +366,7 @@ type Visibility struct {
 	// set. If there is no `owner`, the tenant's callers see all but the private fields. They may also write, unless
 	// `public` is set.
 	Tenant string `protobuf:"bytes,3,opt,name=tenant,proto3" json:"tenant,omitempty"`
-	// Fields that only owners and staff see.
+	// Fields that only owners and staff see. Sensitive fields are private without being listed.
 	Private []string `protobuf:"bytes,4,rep,name=private,proto3" json:"private,omitempty"`
 	// The handler's Visibility method restricts what `public`, `owner` and `tenant` allow. If none of them is set,
 	// the method alone decides.
@@ -381,7 +381,11 @@ type Visibility struct {
 	// suffices. It requires `tenant`, and a Concern with `membership`.
 	Roles []string `protobuf:"bytes,8,rep,name=roles,proto3" json:"roles,omitempty"`
 	// A caller needs one of these roles to write, in addition to the rest of the rule. By default, any role suffices.
-	WriteRoles    []string `protobuf:"bytes,9,rep,name=write_roles,json=writeRoles,proto3" json:"write_roles,omitempty"`
+	WriteRoles []string `protobuf:"bytes,9,rep,name=write_roles,json=writeRoles,proto3" json:"write_roles,omitempty"`
+	// Members who see the instance although they do not own it. It requires `owner`, and a Concern with `membership`.
+	Readers *Readers `protobuf:"bytes,10,opt,name=readers,proto3" json:"readers,omitempty"`
+	// Fields whose sensitive values are shown to every end user who sees the instance, instead of only to its owners.
+	ShowSensitive []string `protobuf:"bytes,11,rep,name=show_sensitive,json=showSensitive,proto3" json:"show_sensitive,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -479,6 +483,76 @@ func (x *Visibility) GetWriteRoles() []string {
 	return nil
 }
 
+func (x *Visibility) GetReaders() *Readers {
+	if x != nil {
+		return x.Readers
+	}
+	return nil
+}
+
+func (x *Visibility) GetShowSensitive() []string {
+	if x != nil {
+		return x.ShowSensitive
+	}
+	return nil
+}
+
+// Readers shows an instance to certain members of its tenant, without its private and sensitive fields. It lets
+// nobody write, and does not require the owners to be members.
+type Readers struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The string field or key column that holds the tenant. If the rule has a `tenant`, it must be the same.
+	Tenant string `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"`
+	// A member needs one of these roles.
+	Roles         []string `protobuf:"bytes,2,rep,name=roles,proto3" json:"roles,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Readers) Reset() {
+	*x = Readers{}
+	mi := &file_rkcy_v1_options_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Readers) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Readers) ProtoMessage() {}
+
+func (x *Readers) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_options_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Readers.ProtoReflect.Descriptor instead.
+func (*Readers) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Readers) GetTenant() string {
+	if x != nil {
+		return x.Tenant
+	}
+	return ""
+}
+
+func (x *Readers) GetRoles() []string {
+	if x != nil {
+		return x.Roles
+	}
+	return nil
+}
+
 // Index is a secondary index. For each value of the "by" fields, it keeps an ordered list of keys.
 // The lists are stored in a separate Concern and table, <concern>_<stored_name>. A list can have any
 // length, but transactions that change it conflict with each other. If the
@@ -505,7 +579,7 @@ type Index struct {
 
 func (x *Index) Reset() {
 	*x = Index{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[3]
+	mi := &file_rkcy_v1_options_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -517,7 +591,7 @@ func (x *Index) String() string {
 func (*Index) ProtoMessage() {}
 
 func (x *Index) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[3]
+	mi := &file_rkcy_v1_options_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -530,7 +604,7 @@ func (x *Index) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Index.ProtoReflect.Descriptor instead.
 func (*Index) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{3}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Index) GetName() string {
@@ -582,7 +656,7 @@ type Check struct {
 
 func (x *Check) Reset() {
 	*x = Check{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[4]
+	mi := &file_rkcy_v1_options_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -594,7 +668,7 @@ func (x *Check) String() string {
 func (*Check) ProtoMessage() {}
 
 func (x *Check) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[4]
+	mi := &file_rkcy_v1_options_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -607,7 +681,7 @@ func (x *Check) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Check.ProtoReflect.Descriptor instead.
 func (*Check) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{4}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Check) GetName() string {
@@ -639,7 +713,7 @@ type SizeLimit struct {
 
 func (x *SizeLimit) Reset() {
 	*x = SizeLimit{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[5]
+	mi := &file_rkcy_v1_options_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -651,7 +725,7 @@ func (x *SizeLimit) String() string {
 func (*SizeLimit) ProtoMessage() {}
 
 func (x *SizeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[5]
+	mi := &file_rkcy_v1_options_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -664,7 +738,7 @@ func (x *SizeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SizeLimit.ProtoReflect.Descriptor instead.
 func (*SizeLimit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{5}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *SizeLimit) GetName() string {
@@ -713,7 +787,7 @@ type Column struct {
 
 func (x *Column) Reset() {
 	*x = Column{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[6]
+	mi := &file_rkcy_v1_options_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -725,7 +799,7 @@ func (x *Column) String() string {
 func (*Column) ProtoMessage() {}
 
 func (x *Column) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[6]
+	mi := &file_rkcy_v1_options_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -738,7 +812,7 @@ func (x *Column) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Column.ProtoReflect.Descriptor instead.
 func (*Column) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{6}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Column) GetName() string {
@@ -803,7 +877,7 @@ type Unique struct {
 
 func (x *Unique) Reset() {
 	*x = Unique{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[7]
+	mi := &file_rkcy_v1_options_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -815,7 +889,7 @@ func (x *Unique) String() string {
 func (*Unique) ProtoMessage() {}
 
 func (x *Unique) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[7]
+	mi := &file_rkcy_v1_options_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -828,7 +902,7 @@ func (x *Unique) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unique.ProtoReflect.Descriptor instead.
 func (*Unique) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{7}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Unique) GetName() string {
@@ -871,7 +945,7 @@ type ForeignKey struct {
 
 func (x *ForeignKey) Reset() {
 	*x = ForeignKey{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[8]
+	mi := &file_rkcy_v1_options_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -883,7 +957,7 @@ func (x *ForeignKey) String() string {
 func (*ForeignKey) ProtoMessage() {}
 
 func (x *ForeignKey) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[8]
+	mi := &file_rkcy_v1_options_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -896,7 +970,7 @@ func (x *ForeignKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForeignKey.ProtoReflect.Descriptor instead.
 func (*ForeignKey) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{8}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ForeignKey) GetColumn() []string {
@@ -926,11 +1000,12 @@ type FieldOptions struct {
 	// keys. For a field f, the option generates the method ReadByF.
 	Unique bool `protobuf:"varint,4,opt,name=unique,proto3" json:"unique,omitempty"`
 	// Names a parent Concern's message in the same file. This string field must be empty or hold the key of an
-	// existing parent, and a parent with children cannot be deleted. The option adds the index `by_FIELD`, which
-	// needs a table like any other.
+	// existing parent, and a parent with children cannot be deleted. An end user's `crud` method can refer only to a
+	// parent that the user sees. The option adds the index `by_FIELD`, which needs a table like any other.
 	RefersTo string `protobuf:"bytes,5,opt,name=refers_to,json=refersTo,proto3" json:"refers_to,omitempty"`
 	// Masks the value in logs, traces and tools. It is also masked for staff in the built-in reads, lists and
-	// subscriptions. The field cannot be the key or unique. Protobuf's `debug_redact` has the same effect.
+	// subscriptions, and hidden from end users other than the owners. The field cannot be the key or unique. Protobuf's
+	// `debug_redact` has the same effect.
 	Sensitive bool `protobuf:"varint,7,opt,name=sensitive,proto3" json:"sensitive,omitempty"`
 	// Like `sensitive`, but not even an admin can reveal it, or the other sensitive fields of its message. Use it for
 	// a password hash. The log, the table and the backups still contain the value.
@@ -946,7 +1021,7 @@ type FieldOptions struct {
 
 func (x *FieldOptions) Reset() {
 	*x = FieldOptions{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[9]
+	mi := &file_rkcy_v1_options_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -958,7 +1033,7 @@ func (x *FieldOptions) String() string {
 func (*FieldOptions) ProtoMessage() {}
 
 func (x *FieldOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[9]
+	mi := &file_rkcy_v1_options_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -971,7 +1046,7 @@ func (x *FieldOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldOptions.ProtoReflect.Descriptor instead.
 func (*FieldOptions) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{9}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *FieldOptions) GetKey() bool {
@@ -1051,7 +1126,7 @@ type CommandsOptions struct {
 
 func (x *CommandsOptions) Reset() {
 	*x = CommandsOptions{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[10]
+	mi := &file_rkcy_v1_options_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1063,7 +1138,7 @@ func (x *CommandsOptions) String() string {
 func (*CommandsOptions) ProtoMessage() {}
 
 func (x *CommandsOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[10]
+	mi := &file_rkcy_v1_options_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1076,7 +1151,7 @@ func (x *CommandsOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandsOptions.ProtoReflect.Descriptor instead.
 func (*CommandsOptions) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{10}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CommandsOptions) GetConcern() string {
@@ -1113,7 +1188,7 @@ type CommandOptions struct {
 
 func (x *CommandOptions) Reset() {
 	*x = CommandOptions{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[11]
+	mi := &file_rkcy_v1_options_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1125,7 +1200,7 @@ func (x *CommandOptions) String() string {
 func (*CommandOptions) ProtoMessage() {}
 
 func (x *CommandOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[11]
+	mi := &file_rkcy_v1_options_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1138,7 +1213,7 @@ func (x *CommandOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandOptions.ProtoReflect.Descriptor instead.
 func (*CommandOptions) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{11}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CommandOptions) GetReadOnly() bool {
@@ -1186,7 +1261,7 @@ type External struct {
 
 func (x *External) Reset() {
 	*x = External{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[12]
+	mi := &file_rkcy_v1_options_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1198,7 +1273,7 @@ func (x *External) String() string {
 func (*External) ProtoMessage() {}
 
 func (x *External) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[12]
+	mi := &file_rkcy_v1_options_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1211,7 +1286,7 @@ func (x *External) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use External.ProtoReflect.Descriptor instead.
 func (*External) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{12}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *External) GetWithin() string {
@@ -1258,7 +1333,7 @@ type FunctionOptions struct {
 
 func (x *FunctionOptions) Reset() {
 	*x = FunctionOptions{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[13]
+	mi := &file_rkcy_v1_options_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1270,7 +1345,7 @@ func (x *FunctionOptions) String() string {
 func (*FunctionOptions) ProtoMessage() {}
 
 func (x *FunctionOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[13]
+	mi := &file_rkcy_v1_options_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1283,7 +1358,7 @@ func (x *FunctionOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FunctionOptions.ProtoReflect.Descriptor instead.
 func (*FunctionOptions) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{13}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *FunctionOptions) GetSaga() bool {
@@ -1339,7 +1414,7 @@ type EventOptions struct {
 
 func (x *EventOptions) Reset() {
 	*x = EventOptions{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[14]
+	mi := &file_rkcy_v1_options_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1351,7 +1426,7 @@ func (x *EventOptions) String() string {
 func (*EventOptions) ProtoMessage() {}
 
 func (x *EventOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[14]
+	mi := &file_rkcy_v1_options_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1364,7 +1439,7 @@ func (x *EventOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventOptions.ProtoReflect.Descriptor instead.
 func (*EventOptions) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{14}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *EventOptions) GetTopic() string {
@@ -1513,7 +1588,7 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"Membership\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x12\n" +
-	"\x04role\x18\x03 \x01(\tR\x04role\"\xf5\x01\n" +
+	"\x04role\x18\x03 \x01(\tR\x04role\"\xc8\x02\n" +
 	"\n" +
 	"Visibility\x12\x16\n" +
 	"\x06public\x18\x01 \x01(\bR\x06public\x12\x14\n" +
@@ -1525,7 +1600,13 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\tanonymous\x18\a \x01(\bR\tanonymous\x12\x14\n" +
 	"\x05roles\x18\b \x03(\tR\x05roles\x12\x1f\n" +
 	"\vwrite_roles\x18\t \x03(\tR\n" +
-	"writeRoles\"x\n" +
+	"writeRoles\x12*\n" +
+	"\areaders\x18\n" +
+	" \x01(\v2\x10.rkcy.v1.ReadersR\areaders\x12%\n" +
+	"\x0eshow_sensitive\x18\v \x03(\tR\rshowSensitive\"7\n" +
+	"\aReaders\x12\x16\n" +
+	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x14\n" +
+	"\x05roles\x18\x02 \x03(\tR\x05roles\"x\n" +
 	"\x05Index\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02by\x18\x02 \x03(\tR\x02by\x12\x14\n" +
@@ -1622,59 +1703,61 @@ func file_rkcy_v1_options_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_options_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_rkcy_v1_options_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_rkcy_v1_options_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_rkcy_v1_options_proto_goTypes = []any{
 	(Crud)(0),                           // 0: rkcy.v1.Crud
 	(*ConcernOptions)(nil),              // 1: rkcy.v1.ConcernOptions
 	(*Membership)(nil),                  // 2: rkcy.v1.Membership
 	(*Visibility)(nil),                  // 3: rkcy.v1.Visibility
-	(*Index)(nil),                       // 4: rkcy.v1.Index
-	(*Check)(nil),                       // 5: rkcy.v1.Check
-	(*SizeLimit)(nil),                   // 6: rkcy.v1.SizeLimit
-	(*Column)(nil),                      // 7: rkcy.v1.Column
-	(*Unique)(nil),                      // 8: rkcy.v1.Unique
-	(*ForeignKey)(nil),                  // 9: rkcy.v1.ForeignKey
-	(*FieldOptions)(nil),                // 10: rkcy.v1.FieldOptions
-	(*CommandsOptions)(nil),             // 11: rkcy.v1.CommandsOptions
-	(*CommandOptions)(nil),              // 12: rkcy.v1.CommandOptions
-	(*External)(nil),                    // 13: rkcy.v1.External
-	(*FunctionOptions)(nil),             // 14: rkcy.v1.FunctionOptions
-	(*EventOptions)(nil),                // 15: rkcy.v1.EventOptions
-	(*descriptorpb.MessageOptions)(nil), // 16: google.protobuf.MessageOptions
-	(*descriptorpb.FieldOptions)(nil),   // 17: google.protobuf.FieldOptions
-	(*descriptorpb.ServiceOptions)(nil), // 18: google.protobuf.ServiceOptions
-	(*descriptorpb.MethodOptions)(nil),  // 19: google.protobuf.MethodOptions
+	(*Readers)(nil),                     // 4: rkcy.v1.Readers
+	(*Index)(nil),                       // 5: rkcy.v1.Index
+	(*Check)(nil),                       // 6: rkcy.v1.Check
+	(*SizeLimit)(nil),                   // 7: rkcy.v1.SizeLimit
+	(*Column)(nil),                      // 8: rkcy.v1.Column
+	(*Unique)(nil),                      // 9: rkcy.v1.Unique
+	(*ForeignKey)(nil),                  // 10: rkcy.v1.ForeignKey
+	(*FieldOptions)(nil),                // 11: rkcy.v1.FieldOptions
+	(*CommandsOptions)(nil),             // 12: rkcy.v1.CommandsOptions
+	(*CommandOptions)(nil),              // 13: rkcy.v1.CommandOptions
+	(*External)(nil),                    // 14: rkcy.v1.External
+	(*FunctionOptions)(nil),             // 15: rkcy.v1.FunctionOptions
+	(*EventOptions)(nil),                // 16: rkcy.v1.EventOptions
+	(*descriptorpb.MessageOptions)(nil), // 17: google.protobuf.MessageOptions
+	(*descriptorpb.FieldOptions)(nil),   // 18: google.protobuf.FieldOptions
+	(*descriptorpb.ServiceOptions)(nil), // 19: google.protobuf.ServiceOptions
+	(*descriptorpb.MethodOptions)(nil),  // 20: google.protobuf.MethodOptions
 }
 var file_rkcy_v1_options_proto_depIdxs = []int32{
-	5,  // 0: rkcy.v1.ConcernOptions.check:type_name -> rkcy.v1.Check
-	8,  // 1: rkcy.v1.ConcernOptions.unique:type_name -> rkcy.v1.Unique
-	9,  // 2: rkcy.v1.ConcernOptions.foreign_key:type_name -> rkcy.v1.ForeignKey
-	4,  // 3: rkcy.v1.ConcernOptions.index:type_name -> rkcy.v1.Index
+	6,  // 0: rkcy.v1.ConcernOptions.check:type_name -> rkcy.v1.Check
+	9,  // 1: rkcy.v1.ConcernOptions.unique:type_name -> rkcy.v1.Unique
+	10, // 2: rkcy.v1.ConcernOptions.foreign_key:type_name -> rkcy.v1.ForeignKey
+	5,  // 3: rkcy.v1.ConcernOptions.index:type_name -> rkcy.v1.Index
 	3,  // 4: rkcy.v1.ConcernOptions.visibility:type_name -> rkcy.v1.Visibility
-	6,  // 5: rkcy.v1.ConcernOptions.size_limit:type_name -> rkcy.v1.SizeLimit
+	7,  // 5: rkcy.v1.ConcernOptions.size_limit:type_name -> rkcy.v1.SizeLimit
 	2,  // 6: rkcy.v1.ConcernOptions.membership:type_name -> rkcy.v1.Membership
-	7,  // 7: rkcy.v1.FieldOptions.column:type_name -> rkcy.v1.Column
-	13, // 8: rkcy.v1.CommandOptions.external:type_name -> rkcy.v1.External
-	16, // 9: rkcy.v1.concern:extendee -> google.protobuf.MessageOptions
-	16, // 10: rkcy.v1.event:extendee -> google.protobuf.MessageOptions
-	17, // 11: rkcy.v1.field:extendee -> google.protobuf.FieldOptions
-	18, // 12: rkcy.v1.commands:extendee -> google.protobuf.ServiceOptions
-	19, // 13: rkcy.v1.command:extendee -> google.protobuf.MethodOptions
-	19, // 14: rkcy.v1.function:extendee -> google.protobuf.MethodOptions
-	19, // 15: rkcy.v1.crud:extendee -> google.protobuf.MethodOptions
-	19, // 16: rkcy.v1.forward:extendee -> google.protobuf.MethodOptions
-	1,  // 17: rkcy.v1.concern:type_name -> rkcy.v1.ConcernOptions
-	15, // 18: rkcy.v1.event:type_name -> rkcy.v1.EventOptions
-	10, // 19: rkcy.v1.field:type_name -> rkcy.v1.FieldOptions
-	11, // 20: rkcy.v1.commands:type_name -> rkcy.v1.CommandsOptions
-	12, // 21: rkcy.v1.command:type_name -> rkcy.v1.CommandOptions
-	14, // 22: rkcy.v1.function:type_name -> rkcy.v1.FunctionOptions
-	0,  // 23: rkcy.v1.crud:type_name -> rkcy.v1.Crud
-	24, // [24:24] is the sub-list for method output_type
-	24, // [24:24] is the sub-list for method input_type
-	17, // [17:24] is the sub-list for extension type_name
-	9,  // [9:17] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	4,  // 7: rkcy.v1.Visibility.readers:type_name -> rkcy.v1.Readers
+	8,  // 8: rkcy.v1.FieldOptions.column:type_name -> rkcy.v1.Column
+	14, // 9: rkcy.v1.CommandOptions.external:type_name -> rkcy.v1.External
+	17, // 10: rkcy.v1.concern:extendee -> google.protobuf.MessageOptions
+	17, // 11: rkcy.v1.event:extendee -> google.protobuf.MessageOptions
+	18, // 12: rkcy.v1.field:extendee -> google.protobuf.FieldOptions
+	19, // 13: rkcy.v1.commands:extendee -> google.protobuf.ServiceOptions
+	20, // 14: rkcy.v1.command:extendee -> google.protobuf.MethodOptions
+	20, // 15: rkcy.v1.function:extendee -> google.protobuf.MethodOptions
+	20, // 16: rkcy.v1.crud:extendee -> google.protobuf.MethodOptions
+	20, // 17: rkcy.v1.forward:extendee -> google.protobuf.MethodOptions
+	1,  // 18: rkcy.v1.concern:type_name -> rkcy.v1.ConcernOptions
+	16, // 19: rkcy.v1.event:type_name -> rkcy.v1.EventOptions
+	11, // 20: rkcy.v1.field:type_name -> rkcy.v1.FieldOptions
+	12, // 21: rkcy.v1.commands:type_name -> rkcy.v1.CommandsOptions
+	13, // 22: rkcy.v1.command:type_name -> rkcy.v1.CommandOptions
+	15, // 23: rkcy.v1.function:type_name -> rkcy.v1.FunctionOptions
+	0,  // 24: rkcy.v1.crud:type_name -> rkcy.v1.Crud
+	25, // [25:25] is the sub-list for method output_type
+	25, // [25:25] is the sub-list for method input_type
+	18, // [18:25] is the sub-list for extension type_name
+	10, // [10:18] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_options_proto_init() }
@@ -1688,7 +1771,7 @@ func file_rkcy_v1_options_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_options_proto_rawDesc), len(file_rkcy_v1_options_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   15,
+			NumMessages:   16,
 			NumExtensions: 8,
 			NumServices:   0,
 		},

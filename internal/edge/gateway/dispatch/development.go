@@ -6,6 +6,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 )
@@ -82,6 +83,17 @@ func (c *development) warnOfClosedConcern(ctx context.Context, m *Method, reques
 	default:
 		c.warnOfMode("concern", name, "send the token of a user who may see it")
 	}
+}
+
+// logConcealed returns a context whose transactions log the real reason of an error that an end user gets only in part.
+// It does so only in development, because the reason can quote anybody's data.
+func (c *development) logConcealed(ctx context.Context, m *Method) context.Context {
+	if !c.on {
+		return ctx
+	}
+	return txnctx.WithConcealedFunc(ctx, func(message string) {
+		c.warnings.logger.Warn("an end user has not been shown why a transaction failed", "method", m.ShortName, "reason", message)
+	})
 }
 
 func (c *development) warnOfMode(kind, name, remedy string) {

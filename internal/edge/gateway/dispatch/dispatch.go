@@ -67,6 +67,9 @@ func New(cfg Config) (_ *Calls, err error) {
 	c.Identity.AdmitsAnonymous = cfg.Rules.AdmitAnonymous()
 	c.subscriptions = newSubscriptions(table, cfg.SlowReader, c.ErrorMapper)
 	c.development = &development{on: cfg.Development() != nil, rules: cfg.Rules, methods: c.Methods, warnings: c.Warnings}
+	if c.development.on {
+		c.visibility.warnings = c.Warnings
+	}
 	c.failures = &failures{mapper: c.ErrorMapper, admission: table}
 	c.hooks = &hooks{check: cfg.CheckCall, observe: cfg.ObserveCall, failures: c.failures}
 	c.Invoker = &Invoker{

@@ -8,6 +8,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // visibility applies the visibility rules to what methods return.
@@ -15,15 +17,39 @@ type visibility struct {
 	rules   *access.Rules
 	members *memberships.Cache // nil unless the rules follow memberships
 	audit   Auditor            // nil unless the edge belongs to a platform
+	// warnings is nil except in development.
+	warnings *Warnings
 }
 
 // mask returns the response of a unary method as the client of r may see it. An ETag is computed from the result.
 // It blocks only if resolve does, which may be nil.
-func (v *visibility) mask(r *RequestCtx, resolve access.Resolver, response proto.Message) (proto.Message, error) {
+func (v *visibility) mask(r *RequestCtx, resolve access.Resolver, response access.Response) (proto.Message, error) {
 	if !r.needsRules() {
-		return response, nil
+		return response.Message, nil
 	}
-	return v.rules.FilterResolving(r.Client.Caller, resolve, response)
+	out, hidden, err := v.filter(r.Target.Name, r.Client.Caller, resolve, response)
+	// The zeros of an empty instance would pass for data. A write has committed by now, so it must not fail.
+	if hidden && r.Target.ReadOnly {
+		return nil, txn.Errorf(errcode.NotFound, "the %s does not exist", r.Target.Output.Descriptor().Name())
+	}
+	return out, err
+}
+
+// filter is access.Rules.FilterResponse for a response of the named method. In development, it logs what that has lost.
+func (v *visibility) filter(
+	method string, c txn.Caller, resolve access.Resolver, response access.Response,
+) (_ proto.Message, hidden bool, _ error) {
+	if v.warnings != nil && response.Decisions == nil {
+		response.Decisions = &access.Decisions{}
+	}
+	out, hidden, err := v.rules.FilterResponse(c, resolve, response)
+	if v.warnings != nil && err == nil {
+		for _, name := range response.Decisions.Removed() {
+			v.warnings.Once("a response has lost a "+string(name)+" that its caller may not see", "method", method[1:],
+				"caller", c.Name, "remedy", "if the caller should see it, extend its visibility rule, for example with readers")
+		}
+	}
+	return out, hidden, err
 }
 
 // needsRules reports whether the gateway applies the visibility rules to the response of r. A calling edge masks what it passes
@@ -40,9 +66,9 @@ func (v *visibility) resolverOf(ctx context.Context, r *RequestCtx) access.Resol
 }
 
 // filterStream is like mask for the messages of a stream.
-func (v *visibility) filterStream(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+func (v *visibility) filterStream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	if access.CallerFrom(stream.Context()).EndUser {
-		stream = &filteredStream{stream, v.rules, v.members}
+		stream = &filteredStream{stream, v, info.FullMethod}
 	}
 	return next(srv, stream)
 }
@@ -50,8 +76,8 @@ func (v *visibility) filterStream(srv any, stream grpc.ServerStream, _ *grpc.Str
 // filteredStream applies the visibility rules to the messages that it sends.
 type filteredStream struct {
 	grpc.ServerStream
-	rules   *access.Rules
-	members *memberships.Cache
+	visibility *visibility
+	method     string
 }
 
 // SendMsg implements grpc.ServerStream. It skips a message that is itself an invisible instance.
@@ -60,16 +86,10 @@ func (s *filteredStream) SendMsg(v any) error {
 	if !ok {
 		return ErrNoMessage
 	}
-	caller, m := access.CallerFrom(s.Context()), m.ProtoReflect().Interface() // unwraps a Prepared
-	resolve := s.members.Resolver(s.Context())
-	if rule := s.rules.Message(m.ProtoReflect().Descriptor().FullName()); rule != nil {
-		member, err := resolve.Caller(caller, rule, m)
-		if err != nil || rule.Level(member, m) == access.None {
-			return err
-		}
-	}
-	m, err := s.rules.FilterResolving(caller, resolve, m)
-	if err != nil {
+	ctx := s.Context()
+	response := access.Response{Message: m.ProtoReflect().Interface()} // unwraps a Prepared
+	m, hidden, err := s.visibility.filter(s.method, access.CallerFrom(ctx), s.visibility.members.CurrentResolver(ctx), response)
+	if err != nil || hidden {
 		return err
 	}
 	return s.ServerStream.SendMsg(m)

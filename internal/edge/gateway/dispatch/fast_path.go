@@ -80,6 +80,9 @@ func (s *fastPath) plan(r *RequestCtx, request *txnsubmit.Request) *txnsubmit.Cl
 	if s == nil || r.Submitted != nil || r.hasOptions() || r.Target.masksFor(r.Client.Caller) {
 		return nil
 	}
+	if r.Target.takesMasks && !r.Client.Caller.EndUser { // see withPossibleMasks
+		return nil
+	}
 	if s.wrapped && r.Conn.written != nil { // middleware can add values to the context of an HTTP request
 		return nil
 	}
@@ -122,7 +125,7 @@ func (s *fastPath) readLeased(r *RequestCtx, step txn.Step) (st *status.Status, 
 
 // submit queues the transaction of r.
 func (s *fastPath) submit(r *RequestCtx, client *txnsubmit.Client, request *txnsubmit.Request) {
-	ctx := context.Background()
+	ctx := s.invoker.development.logConcealed(context.Background(), r.Target)
 	if r.span != nil {
 		ctx = trace.ContextWithSpan(ctx, r.span)
 	}

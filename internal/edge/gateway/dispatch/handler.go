@@ -56,6 +56,7 @@ func (c *Invoker) callStream(r *RequestCtx, stream grpc.ServerStream, handler gr
 func (c *Invoker) NewContext(r *RequestCtx) (context.Context, context.CancelFunc) {
 	ctx := c.admission.NewContext(r.Client.attach(r.Conn.Ctx), r.Client.Account)
 	ctx = txnctx.WithRequest(ctx, r.Target.ShortName, r.Client.Name)
+	ctx = c.development.logConcealed(ctx, r.Target)
 	if r.Conn.peer != nil {
 		ctx = peer.NewContext(ctx, r.Conn.peer)
 	}
@@ -122,6 +123,8 @@ func (r *RequestCtx) cancelWith(cancel context.CancelFunc) {
 // intercept calls a method within the application's interceptors. It applies the visibility rules outside them,
 // because they can replace the response.
 func (c *Invoker) intercept(ctx context.Context, r *RequestCtx, in any, info *grpc.UnaryServerInfo, call grpc.UnaryHandler) (any, error) {
+	ctx = withPossibleMasks(ctx, r.Target, in)
+	call, isAuthorized := c.visibility.watchAuthorized(r, call)
 	end := func(ctx context.Context, in any) (any, error) {
 		headers := r.headerCount()
 		out, err := c.callChecked(ctx, r, in, call)
@@ -142,7 +145,7 @@ func (c *Invoker) intercept(ctx context.Context, r *RequestCtx, in any, info *gr
 	}
 	out, err := end(ctx, in)
 	if response, ok := out.(proto.Message); ok && err == nil {
-		return c.visibility.mask(r, c.visibility.resolverOf(ctx, r), response)
+		return c.visibility.mask(r, c.visibility.resolverOf(ctx, r), access.Response{Message: response, Authorized: isAuthorized(response)})
 	}
 	return out, err
 }

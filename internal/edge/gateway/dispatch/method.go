@@ -69,6 +69,8 @@ type Method struct {
 	notes *staffnote.Log
 	// sensitiveCrud is like crud, but is set only if the instances can have sensitive fields.
 	sensitiveCrud rkcyv1.Crud
+	// takesMasks is true if the application's code gets a request in which a mask can look like a zero.
+	takesMasks bool
 	// crud is the built-in command that the method runs, if any.
 	crud rkcyv1.Crud
 	// leased is nil unless the method is a generated read.
@@ -176,6 +178,7 @@ func NewMethod(d protoreflect.MethodDescriptor) (*Method, error) {
 	m.TakesPassword = protowalk.HasField(d.Input(), sensitive.Password)
 	m.crud, _ = proto.GetExtension(d.Options(), rkcyv1.E_Crud).(rkcyv1.Crud)
 	m.sensitiveCrud = sensitiveCrud(d)
+	m.takesMasks = m.crud == rkcyv1.Crud_CRUD_UNSPECIFIED && !m.appliesRules && access.CanHoldUnsetMask(d.Input())
 	m.Info = &grpc.StreamServerInfo{FullMethod: m.Name, IsClientStream: d.IsStreamingClient(), IsServerStream: d.IsStreamingServer()}
 	m.generated = isGenerated(d)
 	m.Tunneled = m.Internal && !m.generated && !d.IsStreamingClient() && !d.IsStreamingServer()

@@ -78,10 +78,14 @@ func (c *Invoker) render(r *RequestCtx, resolve access.Resolver, result *txn.Res
 			return c.encode(key.codec, m, version, hashed)
 		})
 	}
-	if memo == nil || !key.masked {
-		out, err := c.visibility.mask(r, resolve, shared.message)
+	response := access.Response{Message: shared.message, Authorized: !result.Repeated && c.visibility.checksMembership(r)}
+	if memo == nil || !key.masked || response.Authorized {
+		out, err := c.visibility.mask(r, resolve, response)
 		if err != nil {
 			return rendering{}, err
+		}
+		if key.masked { // other end users may see more or less of it
+			return c.encode(key.codec, out, version, hashed)
 		}
 		return encode(out, [sha256.Size]byte{})
 	}
@@ -95,7 +99,8 @@ func (c *Invoker) render(r *RequestCtx, resolve access.Resolver, result *txn.Res
 			return last.rendering, nil
 		}
 	}
-	out, decisions, err := c.visibility.rules.FilterRecording(caller, resolve, shared.message)
+	response.Decisions = &access.Decisions{}
+	out, err := c.visibility.mask(r, resolve, response)
 	if err != nil {
 		return rendering{}, err
 	}
@@ -106,7 +111,7 @@ func (c *Invoker) render(r *RequestCtx, resolve access.Resolver, result *txn.Res
 	}
 	own, err := encode(out, sha256.Sum256(raw))
 	if err == nil {
-		shared.last.Store(&maskedRendering{own, decisions})
+		shared.last.Store(&maskedRendering{own, response.Decisions})
 	}
 	return own, err
 }

@@ -7,12 +7,16 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/guarded"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -58,6 +62,38 @@ func TestSharedResultIsMaskedForEachCaller(t *testing.T) {
 					t.Fatalf("%s got %q, %v", name, out.body, err)
 				}
 			}
+		}
+	}
+}
+
+// generatedService stands for the implementation of a crud method.
+type generatedService struct{ rkcyimpl.Service }
+
+// The caller has been removed since the transaction ran.
+func TestReadIsMaskedWithTheRoleThatAuthorizedIt(t *testing.T) {
+	rules, err := access.NewRules(guarded.NewLedger(nil), guarded.NewRank(nil))
+	if err != nil {
+		t.Fatal(err)
+	}
+	invoker := &Invoker{visibility: &visibility{rules: rules}}
+	removed := func(*access.Rule, proto.Message) (txn.Caller, error) {
+		return txn.Caller{Name: "ann", EndUser: true}, nil
+	}
+	ledger := &guarded.Ledger{Realm: "north", Text: "shown", Rating: "private"}
+	for _, c := range []struct {
+		crud            rkcyv1.Crud
+		repeated, shown bool
+	}{
+		{crud: rkcyv1.Crud_READ, shown: true},
+		{crud: rkcyv1.Crud_READ, repeated: true},
+		{crud: rkcyv1.Crud_CRUD_UNSPECIFIED},
+	} {
+		m := &Method{Output: ledger.ProtoReflect().Type(), ReadOnly: true, crud: c.crud, Impl: generatedService{}}
+		result := &txn.Result{Value: encode(t, ledger), Repeated: c.repeated}
+		out, err := invoker.render(endUserCall(m, "ann", frame.Proto), removed, result, false)
+		if bytes.Contains(out.body, []byte("shown")) != c.shown || bytes.Contains(out.body, []byte("private")) ||
+			!c.shown && txn.CodeOf(err) != errcode.NotFound {
+			t.Errorf("%+v: got %q, %v", c, out.body, err)
 		}
 	}
 }

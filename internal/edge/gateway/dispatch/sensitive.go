@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -37,6 +38,16 @@ func sensitiveCrud(d protoreflect.MethodDescriptor) rkcyv1.Crud {
 // masksFor reports whether the gateway masks the method's responses to a caller, unless they are revealed.
 func (m *Method) masksFor(c txn.Caller) bool {
 	return m.sensitiveCrud != rkcyv1.Crud_CRUD_UNSPECIFIED && !c.EndUser
+}
+
+// withPossibleMasks returns the context for a call of m. If its client may have read parts of the request masked, its
+// transactions cannot overwrite a value with such a mask.
+func withPossibleMasks(ctx context.Context, m *Method, in any) context.Context {
+	request, ok := in.(proto.Message)
+	if !ok || !m.takesMasks || access.CallerFrom(ctx).EndUser {
+		return ctx
+	}
+	return txnctx.WithPossibleMasks(ctx, access.PossibleMasks(request))
 }
 
 // withReveal applies the header RevealKey of a unary call. It returns only once the audit log has the entry.
@@ -99,8 +110,8 @@ func errRevealInStream() error {
 	return txn.Errorf(errcode.InvalidArgument, "a stream always masks sensitive fields; send %s with a read or a list", RevealKey)
 }
 
-// callMasked calls a crud method for a client that gets its instances masked. If the client writes one back, the fields
-// that it could not see keep their values.
+// callMasked calls a crud method for a client that gets its instances masked. If the client writes one back, no mask
+// replaces a value.
 func callMasked(ctx context.Context, m *Method, in any, call func(context.Context, any) (any, error)) (any, error) {
 	if request, ok := in.(proto.Message); ok && m.sensitiveCrud == rkcyv1.Crud_UPDATE {
 		fields := request.ProtoReflect()

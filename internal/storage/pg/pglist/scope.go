@@ -57,13 +57,13 @@ func (q *Query) restrict(rules *access.Rules, c txn.Caller) (string, error) {
 		return "", err
 	}
 	var tenant string
-	if rule.Tenant != nil {
+	if rule.HasListScope(c) {
 		column, value := rule.ListScope(c)
 		if at, ok := q.ruleField(column.Name); ok {
 			tenant, q.filter.equal = q.matches(at, value), append(q.filter.equal, at)
 		}
 	}
-	if !rule.OwnersOnly() || rule.ListsOwnMemberships(c) {
+	if !rule.OwnersOnly(c) || rule.ListsOwnMemberships(c) {
 		return tenant, nil
 	}
 	var owners []field
@@ -96,14 +96,14 @@ func (q *Query) checkPrivate(rule *access.Rule, nesting []protoreflect.FieldDesc
 	}
 	canOwn := len(rule.Owner) > 0 && !access.IsAnonymous(c)
 	own := canOwn && slices.ContainsFunc(q.filter.equal, func(at field) bool { return at.literal == c.Name && within(at.Path, rule.Owner) })
-	shared := rule.Public || rule.Tenant != nil && len(rule.Owner) == 0
+	shared := rule.Public || rule.Tenant != nil && len(rule.Owner) == 0 || rule.IsReader(c.Role)
 	for _, clause := range []string{"filter", "order_by"} {
 		if i := slices.IndexFunc(paths[clause], func(p pgtype.Path) bool { return within(p, nesting) }); i >= 0 {
 			return txn.Errorf(errcode.PermissionDenied, "%s: %s can hold instances that you may not see; use another field",
 				clause, paths[clause][i].Name).
 				With(errdetail.Field, clause)
 		}
-		i := slices.IndexFunc(paths[clause], func(p pgtype.Path) bool { return within(p, rule.Private) })
+		i := slices.IndexFunc(paths[clause], func(p pgtype.Path) bool { return p.Field != nil && rule.IsPrivate(p.Name, p.Sensitive) })
 		if i < 0 {
 			continue
 		}
