@@ -50,7 +50,8 @@ func (s *Concern) noteCommitted(w *modelapi.Copy) {
 // committed state. For a changed unique field, they reserve the new value and release the old one. For a changed reference,
 // a step reads the referenced instance, and fails if it does not exist. For a deleted instance, a step reads each list of
 // its children, and fails unless that is empty. See docs/design/indexes.md#relations.
-func (s *Concern) constrain(phases *modelapi.Indexes, key string, before []string, after proto.Message) (out []*rkcyv1.Step, _ error) {
+func (s *Concern) constrain(call *modelapi.Call, before []string, after proto.Message) (out []*rkcyv1.Step, _ error) {
+	phases, key := call.Indexes, call.Step.GetKey()
 	for i, u := range s.Definition.Unique {
 		old, now := before[i], ""
 		if after != nil {
@@ -98,7 +99,7 @@ func (s *Concern) constrain(phases *modelapi.Indexes, key string, before []strin
 			}
 			out = append(out, &rkcyv1.Step{
 				Concern: r.Concern, Key: now, Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ,
-				Owner: txnstate.OwnerOf(s.Definition.Name, key),
+				Owner: txnstate.OwnerOf(s.Definition.Name, key), AsCaller: callerSetsFields(call),
 			})
 		}
 	}

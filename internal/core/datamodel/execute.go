@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/handlerctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -160,7 +161,7 @@ func (s *Concern) execute(c *Command, call *modelapi.Call, p *permit, out *model
 	if returnsInstance {
 		out.Result = value
 	}
-	out.Deferred, err = s.constrain(call.Indexes, key, w.Notes, after)
+	out.Deferred, err = s.constrain(call, w.Notes, after)
 	if err != nil {
 		return err
 	}
@@ -197,6 +198,10 @@ func (s *Concern) store(call *modelapi.Call, instance proto.Message) (value []by
 	value, unknown, err := s.encode(call, instance)
 	if err == nil && !txnstate.Undoing(call.Visit) {
 		if err := s.rule.CheckUnmasked(instance, value, w.Committed.GetValue()); err != nil {
+			return nil, err
+		}
+		masks := call.Visit.GetTxn().GetHeaders()[txnctx.HeaderMasks]
+		if err := s.rule.CheckNotErased(instance, w.Committed.GetValue(), masks); err != nil {
 			return nil, err
 		}
 	}

@@ -68,7 +68,7 @@ func (s *Concern) repair(call *modelapi.Call, out *modelapi.Effect) error {
 	}
 	current, _ := s.decode(call.Instance.Current, key) // no index has seen a state that cannot be decoded
 	for _, old := range [...]proto.Message{before, current} {
-		deferred, err := s.constrain(call.Indexes, key, s.constrained(nil, old), after)
+		deferred, err := s.constrain(call, s.constrained(nil, old), after)
 		if err != nil {
 			return err
 		}
