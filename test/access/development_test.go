@@ -54,9 +54,9 @@ func TestDevelopmentModeWarnsOnceOfWhatProductionRefuses(t *testing.T) {
 	log := &warningLog{TB: t}
 	w := &world{Platform: platformtest.Start(log, platformtest.Config{Application: app, Partitions: 1}), t: t, transport: &http.Transport{}}
 	t.Cleanup(w.transport.CloseIdleConnections)
-	run(w, officev1.ProfileCreate(&officev1.Profile{Id: "key1"}))
+	run(w, officev1.ProfileCreate(&officev1.Profile{Id: "key1", Owner: "ann", Tenant: "acme"}))
 	nobody := caller{label: "a caller without credentials"}
-	ann := caller{label: "a user", token: w.Token(auth.Principal{Name: "ann"})}
+	ann := caller{label: "a user", token: w.Token(auth.Principal{Name: "ann", Tenant: "acme"})}
 	w.owner = ann // it opens the shared stream
 	ref, keys := &officev1.Ref{Id: "key1"}, []string{"key1"}
 	const read, subscribe = edgev1.ReadService_Read_FullMethodName, edgev1.PushService_Subscribe_FullMethodName

@@ -200,7 +200,7 @@ func officeProbes(t *testing.T, w *world) []probe {
 				path: officev1.Office_ReadSalary_FullMethodName, request: ref, shows: own,
 				others: codes.PermissionDenied, outsider: codes.NotFound,
 			},
-			{path: officev1.Office_ShowProfile_FullMethodName, request: ref, shows: shared},
+			{path: officev1.Office_ShowProfile_FullMethodName, request: ref, shows: shared, outsider: codes.NotFound},
 			{path: officev1.Office_Ask_FullMethodName, request: ref},
 			{path: queryMethod, request: fixed(queryOf(officev1.Office_ShowProfile_FullMethodName, "key1")), shows: shared, enough: first},
 			{path: queryMethod, request: fixed(queryOf(officev1.Office_ReadNote_FullMethodName, "key1")), shows: own, enough: first},

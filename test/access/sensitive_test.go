@@ -3,6 +3,7 @@ package access
 import (
 	"io"
 	"net/http"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -244,13 +245,17 @@ func masksAreNotStored(t *testing.T, w *world) {
 	}
 
 	shown := w.web(t, submitter, http.MethodGet, "/v1/employees/e3", "")
+	shown = regexp.MustCompile(`"salary":\s*"0",`).ReplaceAllString(shown, "") // a zero would be refused as ambiguous
 	w.web(t, submitter, http.MethodPatch, "/v1/employees/e3", strings.ReplaceAll(shown, plainMarker, "edited"))
 	want.Title, want.Account.Bank = "edited", "edited"
 	check("writing back what was read")
 
 	masked := &payrollv1.Account{Bank: "other", Number: sensitive.MaskText}
+	whole := &payrollv1.Employee{Owner: "alice", Title: "replaced", TaxNumber: sensitive.MaskText, Account: masked}
+	update(whole, codes.InvalidArgument, txn.AllFields)
 	want.Title, want.Account.Bank = "replaced", "other"
-	update(&payrollv1.Employee{Owner: "alice", Title: "replaced", TaxNumber: sensitive.MaskText, Account: masked}, codes.OK, txn.AllFields)
+	whole.Salary = salary
+	update(whole, codes.OK, txn.AllFields)
 	update(&payrollv1.Employee{TaxNumber: sensitive.MaskText}, codes.InvalidArgument, "tax_number")
 	update(&payrollv1.Employee{FormerAccounts: []*payrollv1.Account{masked}}, codes.InvalidArgument, "former_accounts")
 	want.TaxNumber, want.Salary = "new", 5
