@@ -48,12 +48,14 @@ type Range[K any, M proto.Message, B any] interface {
 	// The loop may create, change and delete any instance. Each iteration yields the next instance in the list as it then
 	// is, so the loop also meets the instances that it has put ahead of itself. It never meets an instance twice.
 	//
-	// A saga cannot use All, List, First or At, because other transactions run between its calls.
+	// A saga cannot use All, List, First, FindFirst or At, because other transactions run between its calls.
 	All() iter.Seq2[M, error]
 	// List reads all instances at once. An empty range is not an error.
 	List() ([]M, error)
 	// First reads the first instance. If there is none, the error has errcode.NotFound.
 	First() (M, error)
+	// FindFirst is like First, but reports an empty range with found = false instead of an error.
+	FindFirst() (instance M, found bool, err error)
 	// At reads the instance that has a rank, counted from 0. If there is none, the error has errcode.NotFound.
 	At(rank int) (M, error)
 	// Rank returns the number of instances that precede the given one in the range, in O(log n). If the instance is not in

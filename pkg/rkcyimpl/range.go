@@ -239,6 +239,8 @@ func (s *Source[K, M]) get(read txn.Future[M], key string) (M, error) {
 
 func (r indexRange[K, M, B]) First() (M, error) { return r.At(0) }
 
+func (r indexRange[K, M, B]) FindFirst() (M, bool, error) { return txn.Found(r.First()) }
+
 func (r indexRange[K, M, B]) At(rank int) (none M, _ error) {
 	all, err := r.Skip(rank).Limit(min(r.limit-rank, 1)).List()
 	if err != nil {

@@ -44,6 +44,16 @@ func (t asCaller) Call(s txn.Step) txn.RawFuture {
 	return t.Tx.Call(s)
 }
 
+// Trusted returns a Tx whose calls may change the instances of other users; see txn.TypedStep.Trusted.
+func Trusted(tx txn.Tx) txn.Tx { return trusted{tx} }
+
+type trusted struct{ txn.Tx }
+
+func (t trusted) Call(s txn.Step) txn.RawFuture {
+	s.Trusted = true
+	return t.Tx.Call(s)
+}
+
 // RequireRole returns an error if the caller is an end user whose membership does not exist or has none of the roles. Without
 // roles, any will do. key is that of the membership, with an empty part for the user.
 func RequireRole[R any](tx txn.Tx, concern, key string, roles []R) error {

@@ -62,6 +62,8 @@ type Step struct {
 	NotBefore time.Time
 	// AsCaller restricts a command to the rights of the transaction's caller; see TypedStep.AsCaller.
 	AsCaller bool
+	// Trusted lets a command change what does not belong to the caller; see TypedStep.Trusted.
+	Trusted bool
 	// PartitionKey selects the worker on which a function starts; see TypedStep.Near.
 	PartitionKey string
 	// Final marks the last transaction of an edge's method; see TypedStep.Final.
@@ -118,6 +120,19 @@ func (s TypedStep[R]) WithoutCompensation() TypedStep[R] {
 // handle that error.
 func (s TypedStep[R]) Require(p *Precondition) TypedStep[R] {
 	s.Precondition = p
+	return s
+}
+
+// Trusted returns a copy of s, which must call a command, that may change an instance of someone else.
+//
+// Without the mark, a step of an end user aborts its transaction unless the Concern's visibility rule lets that user write
+// the instance, both before and after the command. The error has errcode.PermissionDenied, or errcode.NotFound if the user
+// may not see the instance. An instance with neither an owner nor a tenant needs no mark, and neither does a read or a
+// compensation.
+//
+// The mark applies to this step alone. On a step of [ScheduleCall], it covers the timer but not the scheduled command.
+func (s TypedStep[R]) Trusted() TypedStep[R] {
+	s.Step.Trusted = true
 	return s
 }
 

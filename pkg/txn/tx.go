@@ -42,8 +42,8 @@ type Tx interface {
 	// seeded with a secret of the transaction, so no client can predict or choose the sequence. Each request has
 	// another secret: a client can draw again if its request fails, so commit a bad draw instead of rejecting it.
 	Rand() *rand.Rand
-	// Caller returns the authenticated client. A function is trusted: its calls are not restricted to what the
-	// caller may see or change, unless they are marked with TypedStep.AsCaller.
+	// Caller returns the authenticated client. If that is an end user, a call cannot change what belongs to someone
+	// else, unless it is marked with TypedStep.Trusted. Reads are restricted only by TypedStep.AsCaller.
 	Caller() Caller
 	// About sets the subject of the transaction: the instance to which a client's If-Match header applies,
 	// and whose version becomes the ETag. It must precede the first call. A function that calls only one
@@ -55,12 +55,14 @@ type Tx interface {
 	writeTracker
 }
 
-// writeTracker is the part of a Tx that only the platform uses, for jobs and the iterators of indexes. It is embedded, so
-// that it stays out of the documentation, but is still promoted by a type that wraps a Tx.
+// writeTracker is the part of a Tx that only the platform uses, for jobs, Edit and the iterators of indexes. It is
+// embedded, so that it stays out of the documentation, but is still promoted by a type that wraps a Tx.
 type writeTracker interface {
 	// Writes returns the number of calls so far, and the keys of the instances of a Concern that they may have changed,
 	// not counting the given number of first calls. It fails a saga.
 	Writes(concern string, skip int) (keys []string, calls int)
+	// Failed returns a future with the given error. If the function never calls its Get, the transaction aborts.
+	Failed(err error) RawFuture
 }
 
 // Saga is the Tx of a saga function (Garcia-Molina and Salem, "Sagas", 1987).
@@ -142,6 +144,17 @@ func All[R any](futures []Future[R]) ([]R, error) {
 		}
 	}
 	return results, nil
+}
+
+// Found turns the errcode.NotFound of a read into found = false. Use it for a read that has no Find method, such as a
+// future that you have kept, or the result of [Do]:
+//
+//	seat, found, err := txn.Found(txn.Do(ctx, runner, pb.SeatRead(id)))
+func Found[R any](result R, err error) (_ R, found bool, _ error) {
+	if err != nil && CodeOf(err) == errcode.NotFound {
+		return result, false, nil
+	}
+	return result, err == nil, err
 }
 
 // Await suspends a saga until an instance exists and ready returns true for it, and then returns the instance.

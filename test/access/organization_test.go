@@ -21,8 +21,8 @@ import (
 
 func (team) Found(tx txn.Tx, in *teamv1.Org) (*teamv1.Org, error) {
 	founder := teamv1.MemberKey{Org: tx.NewKey(), User: tx.Caller().Name}
-	teamv1.Members(tx).Create(&teamv1.Member{Id: founder.String(), Role: teamv1.Role_ADMIN})
-	return teamv1.Orgs(tx).Create(&teamv1.Org{Id: founder.Org, Name: in.GetName()}).Get()
+	teamv1.Members(tx).Trusted().Create(&teamv1.Member{Id: founder.String(), Role: teamv1.Role_ADMIN})
+	return teamv1.Orgs(tx).Trusted().Create(&teamv1.Org{Id: founder.Org, Name: in.GetName()}).Get()
 }
 
 func (team) Invite(tx txn.Tx, in *teamv1.Invitation) (*teamv1.InvitationCode, error) {
@@ -48,18 +48,18 @@ func hashOf(code string) string {
 }
 
 func (team) Accept(tx txn.Tx, in *teamv1.InvitationCode) (*teamv1.Member, error) {
-	invitation, err := teamv1.Invitations(tx).Delete(hashOf(in.GetCode())).Get()
+	invitation, err := teamv1.Invitations(tx).Trusted().Delete(hashOf(in.GetCode())).Get()
 	if err != nil {
 		return nil, err
 	}
-	teamv1.Invitations(tx).CancelCall(invitation.GetCodeHash(), "expire")
+	teamv1.Invitations(tx).Trusted().CancelCall(invitation.GetCodeHash(), "expire")
 	// Without this check, an admin could keep a code, and return after her removal.
 	inviter, err := teamv1.Members(tx).Read(teamv1.MemberKey{Org: invitation.GetOrg(), User: invitation.GetInviter()}).Get()
 	if err != nil || inviter.GetRevision() != invitation.GetInviterRevision() {
 		return nil, txn.Errorf(errcode.NotFound, "the invitation is no longer valid")
 	}
 	key := teamv1.MemberKey{Org: invitation.GetOrg(), User: tx.Caller().Name}
-	return teamv1.Members(tx).Create(&teamv1.Member{Id: key.String(), Role: invitation.GetRole()}).Get()
+	return teamv1.Members(tx).Trusted().Create(&teamv1.Member{Id: key.String(), Role: invitation.GetRole()}).Get()
 }
 
 // members implements teamv1.MemberHandler.
@@ -83,7 +83,7 @@ func (team) SetRole(tx txn.Tx, in *teamv1.Member) (*teamv1.Member, error) {
 	if err := teamv1.Members(tx).RequireRole(key.Org, teamv1.Role_ADMIN); err != nil {
 		return nil, err
 	}
-	return keepAnAdmin(tx, teamv1.Members(tx).Update(in, "role"))
+	return keepAnAdmin(tx, teamv1.Members(tx).Trusted().Update(in, "role"))
 }
 
 func (team) Remove(tx txn.Tx, in *teamv1.Member) (*teamv1.Member, error) {
@@ -94,11 +94,11 @@ func (team) Remove(tx txn.Tx, in *teamv1.Member) (*teamv1.Member, error) {
 	if err := teamv1.Members(tx).RequireRole(key.Org, teamv1.Role_ADMIN); err != nil {
 		return nil, err
 	}
-	return keepAnAdmin(tx, teamv1.Members(tx).Delete(key))
+	return keepAnAdmin(tx, teamv1.Members(tx).Trusted().Delete(key))
 }
 
 func (team) Leave(tx txn.Tx, in *teamv1.Ref) (*teamv1.Member, error) {
-	return keepAnAdmin(tx, teamv1.Members(tx).Delete(teamv1.MemberKey{Org: in.GetId(), User: tx.Caller().Name}))
+	return keepAnAdmin(tx, teamv1.Members(tx).Trusted().Delete(teamv1.MemberKey{Org: in.GetId(), User: tx.Caller().Name}))
 }
 
 // keepAnAdmin returns the result of a change, or an error if it has left the organization without an admin.
@@ -115,7 +115,7 @@ func keepAnAdmin(tx txn.Tx, change txn.Future[*teamv1.Member]) (*teamv1.Member, 
 }
 
 func (team) Dissolve(tx txn.Tx, in *teamv1.Ref) (*teamv1.Org, error) {
-	if _, err := teamv1.Members(tx).Delete(teamv1.MemberKey{Org: in.GetId(), User: tx.Caller().Name}).Get(); err != nil {
+	if _, err := teamv1.Members(tx).Trusted().Delete(teamv1.MemberKey{Org: in.GetId(), User: tx.Caller().Name}).Get(); err != nil {
 		return nil, err
 	}
 	others, err := teamv1.Members(tx).OfOrg(in.GetId()).Count().Get()
@@ -125,7 +125,7 @@ func (team) Dissolve(tx txn.Tx, in *teamv1.Ref) (*teamv1.Org, error) {
 	if others > 0 {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "only the last member can dissolve an organization")
 	}
-	return teamv1.Orgs(tx).Delete(in.GetId()).Get()
+	return teamv1.Orgs(tx).Trusted().Delete(in.GetId()).Get()
 }
 
 func (t team) DeleteTasks(tx txn.Tx, in *teamv1.Ref) (*teamv1.Ref, error) {
@@ -141,8 +141,8 @@ func (team) DeleteTaskBatch(tx txn.Tx, in *teamv1.Ref) (*teamv1.Ref, error) {
 	if err != nil || len(keys) == 0 {
 		return in, err
 	}
-	teamv1.Tasks(tx).Delete(keys[0])
-	teamv1.Orgs(tx).ScheduleCall(in.GetId(), "delete", teamv1.TeamDeleteTaskBatch(in).At(tx.Now().Add(time.Second)))
+	teamv1.Tasks(tx).Trusted().Delete(keys[0])
+	teamv1.Orgs(tx).Trusted().ScheduleCall(in.GetId(), "delete", teamv1.TeamDeleteTaskBatch(in).At(tx.Now().Add(time.Second)))
 	return in, nil
 }
 

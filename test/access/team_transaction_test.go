@@ -97,14 +97,14 @@ func TestStepsFollowMemberships(t *testing.T) {
 }
 
 func TestOnlyMembersSeeTheErrorOfAHandler(t *testing.T) {
-	r, quote := newTeam(t), teamv1.DocQuote(docKey("acme", "plan"), &teamv1.Ref{})
+	r, quote := newTeam(t), teamv1.DocQuote(docKey("acme", "plan"), &teamv1.Ref{}).Trusted()
 	concerntest.StartAs(t, r, teamUser("bob"), quote).Rejected(errcode.FailedPrecondition, tenantMarker)
 	concerntest.StartAs(t, r, teamUser("mallory"), quote).Rejected(errcode.FailedPrecondition, "may not see")
 }
 
 func TestCheckSeesMembershipFromBeforeTheTransaction(t *testing.T) {
 	leave := script("leave", func(tx txn.Tx) error {
-		if _, err := txn.Call(tx, teamv1.MemberDelete(memberKey("acme", "eddie"))).Get(); err != nil {
+		if _, err := txn.Call(tx, teamv1.MemberDelete(memberKey("acme", "eddie")).Trusted()).Get(); err != nil {
 			return err
 		}
 		txn.Call(tx, edit("acme/plan", "goodbye"))
@@ -162,7 +162,7 @@ func TestScheduledCallsOutliveMembership(t *testing.T) {
 	begin := script("begin", func(tx txn.Tx) error {
 		soon := tx.Now().Add(time.Hour)
 		txn.Call(tx, txn.ScheduleCall(teamv1.DocConcern, "acme/plan", "tick", invoke(tick).At(soon)))
-		txn.Call(tx, txn.ScheduleCall(teamv1.DocConcern, "acme/plan", "theft", edit("evil/plan", "stolen").At(soon)))
+		txn.Call(tx, txn.ScheduleCall(teamv1.DocConcern, "acme/plan", "theft", edit("evil/plan", "stolen").Trusted().At(soon)))
 		return nil
 	})
 	r := newTeam(t, tick, begin)
@@ -229,9 +229,9 @@ func TestSagaCannotScheduleWithRemovedRole(t *testing.T) {
 		if err := errors.Join(teamv1.Members(s).RequireRole("acme"), s.Sleep(time.Hour)); err != nil {
 			return nil, err
 		}
-		theft := edit("acme/plan", "stolen").At(s.Now().Add(time.Hour))
+		theft := edit("acme/plan", "stolen").Trusted().At(s.Now().Add(time.Hour))
 		for _, holder := range []string{"evil/plan", "acme/plan"} { // only the second makes the saga read the membership again
-			txn.Call(s, txn.ScheduleCall(teamv1.DocConcern, holder, "theft", theft).WithoutCompensation())
+			txn.Call(s, txn.ScheduleCall(teamv1.DocConcern, holder, "theft", theft).Trusted().WithoutCompensation())
 		}
 		return in, nil
 	})

@@ -107,11 +107,11 @@ func match(tx txn.Tx, taker *pb.Order) error {
 			fill(tx, taker, trade)
 			fill(tx, maker, trade)
 			if maker.Remaining > 0 {
-				orders.Update(maker, "remaining")
+				orders.Trusted().Update(maker, "remaining")
 				break
 			}
 		}
-		orders.Delete(maker.Id)
+		orders.Trusted().Delete(maker.Id)
 		release(tx, maker)
 		if taker.Remaining == 0 {
 			break
@@ -128,16 +128,16 @@ func fill(tx txn.Tx, order *pb.Order, t *pb.Trade) {
 	if order.Side == pb.Side_BUY {
 		credits = []*pb.Funds{{Asset: t.Market, Amount: t.Quantity}, {Asset: Dollars, Amount: order.Price*t.Quantity - value}}
 	}
-	pb.Accounts(tx).Settle(order.Owner, &pb.Settlement{Credits: credits, Volume: value})
+	pb.Accounts(tx).Trusted().Settle(order.Owner, &pb.Settlement{Credits: credits, Volume: value})
 }
 
 // release returns the funds of a deleted order, and cancels its expiry.
 func release(tx txn.Tx, order *pb.Order) {
 	if order.Remaining > 0 {
-		pb.Accounts(tx).Credit(order.Owner, held(order))
+		pb.Accounts(tx).Trusted().Credit(order.Owner, held(order))
 	}
 	if order.Expires != nil {
-		pb.Orders(tx).CancelCall(order.Id, "expiry")
+		pb.Orders(tx).Trusted().CancelCall(order.Id, "expiry")
 	}
 }
 

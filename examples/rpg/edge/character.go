@@ -32,11 +32,12 @@ func addToPlayer(tx txn.Tx, c *rpgv1.Character) (*rpgv1.Character, error) {
 		return nil, err
 	}
 	players := rpgv1.Players(tx).AsCaller()
-	player, err := players.Read(c.GetPlayerId()).Get()
-	if txn.CodeOf(err) == errcode.NotFound { // that code would suggest that the character is missing
-		return nil, txn.Errorf(errcode.FailedPrecondition, "player %q does not exist", c.GetPlayerId()).With(errdetail.Field, "player_id")
-	} else if err != nil {
+	player, found, err := players.Find(c.GetPlayerId())
+	if err != nil {
 		return nil, err
+	}
+	if !found { // NOT_FOUND would suggest that the character is missing
+		return nil, txn.Errorf(errcode.FailedPrecondition, "player %q does not exist", c.GetPlayerId()).With(errdetail.Field, "player_id")
 	}
 	list := rpgv1.Characters(tx).ByPlayerId(player.GetId()).Keys()
 	capacity, err := players.ReadCapacity(player.GetId(), &emptypb.Empty{}).Get()

@@ -102,15 +102,12 @@ func (Game) ReadOffers(tx txn.Tx, in *rpgv1.ReadOffersRequest) (*rpgv1.ReadOffer
 
 // nameOf returns the name of a character, or "" if it has been deleted.
 func nameOf(read txn.Future[*rpgv1.Character]) (string, error) {
-	character, err := read.Get()
-	if txn.CodeOf(err) == errcode.NotFound {
-		return "", nil
-	}
+	character, _, err := txn.Found(read.Get())
 	return character.GetFullname(), err
 }
 
-// AcceptOffer deletes an offer and makes its trade, so an offer is accepted at most once. The trade changes the
-// sender's character, which the caller could not do: a function's calls are unrestricted unless it uses AsCaller.
+// AcceptOffer deletes an offer and makes its trade, so an offer is accepted at most once. The offer is the
+// sender's consent to the trusted calls with which Trade changes that character.
 func (g Game) AcceptOffer(tx txn.Tx, in *rpgv1.AcceptOfferRequest) (*rpgv1.Character, error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return nil, err

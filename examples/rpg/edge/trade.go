@@ -10,15 +10,15 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// Trade exchanges the funds of two sides. Either each side receives what the other gives, or nothing changes. It asks
-// neither owner, so end users can reach it only through AcceptOffer.
+// Trade exchanges the funds of two sides. Either each side receives what the other gives, or nothing changes. It does
+// not ask the owner of lhs, so end users can reach it only through AcceptOffer.
 func (Game) Trade(tx txn.Tx, in *rpgv1.TradeRequest) (_ *rpgv1.TradeResponse, err error) {
 	if err := checkSides(in.Lhs, in.Rhs); err != nil {
 		return nil, err
 	}
 	characters := rpgv1.Characters(tx)
 	fromLhs, fromRhs := gives(in.Lhs), gives(in.Rhs)
-	lhsDebit := characters.DebitFunds(in.Lhs.CharacterId, fromLhs)
+	lhsDebit := characters.Trusted().DebitFunds(in.Lhs.CharacterId, fromLhs)
 	rhsDebit := characters.DebitFunds(in.Rhs.CharacterId, fromRhs)
 	// The request only names its items, so they must come from the debits. Money needs no such wait: if a debit
 	// fails, so does the transaction.
@@ -30,7 +30,7 @@ func (Game) Trade(tx txn.Tx, in *rpgv1.TradeRequest) (_ *rpgv1.TradeResponse, er
 			return nil, err
 		}
 	}
-	lhsCredit := characters.CreditFunds(in.Lhs.CharacterId, fromRhs)
+	lhsCredit := characters.Trusted().CreditFunds(in.Lhs.CharacterId, fromRhs)
 	rhsCredit := characters.CreditFunds(in.Rhs.CharacterId, fromLhs)
 	lhs, lhsErr := lhsCredit.Get()
 	rhs, rhsErr := rhsCredit.Get()

@@ -22,6 +22,12 @@ func New(format string, args ...any) string {
 	return opening + brackets.Replace(fmt.Sprintf(format, args...)) + closing // an argument must not end the note early
 }
 
+// developerPrefix begins the text of a note that an edge in development shows to end users too.
+const developerPrefix = "check the code: "
+
+// ForDevelopers is like New for a note about a mistake that a developer is likely to meet while trying a page as an end user.
+func ForDevelopers(format string, args ...any) string { return New(developerPrefix+format, args...) }
+
 // Split returns a message without its notes, and their text.
 func Split(message string) (public, notes string) {
 	if !strings.Contains(message, opening) {
@@ -50,6 +56,8 @@ const (
 // Log tells staff the notes that end users have not been shown. It is safe for concurrent use. A nil Log writes nothing.
 type Log struct {
 	Logger *slog.Logger
+	// Development makes Withhold keep the notes of ForDevelopers.
+	Development bool
 
 	mu     sync.Mutex
 	since  time.Time
@@ -59,6 +67,9 @@ type Log struct {
 // Withhold returns a message without its notes, and logs them.
 func (l *Log) Withhold(message string) string {
 	public, notes := Split(message)
+	if l != nil && l.Development && strings.HasPrefix(notes, developerPrefix) {
+		return message
+	}
 	if notes != "" && l != nil && l.isNew(notes) {
 		l.Logger.Warn("an end user has received an error without its note", "error", fmt.Sprintf("%.500s", public),
 			"note", fmt.Sprintf("%.1000s", notes))

@@ -38,6 +38,7 @@ type Command struct {
 	opaqueResult bool
 	// own is the application's definition of the command. It is set only for external commands.
 	own rkcyimpl.Command
+	// Execute itself implements the few commands that have none of upserts, raw and run.
 	// raw is set instead of run if the command has no handler for a decoded instance. An error with errcode.DataLoss
 	// aborts the transaction.
 	raw func(*modelapi.Call, *modelapi.Effect) error
@@ -102,6 +103,8 @@ func New(def rkcyimpl.Concern) (*Concern, error) {
 	for _, c := range []*Command{
 		{Name: txn.CommandCreate, run: s.creator(def.ValidateCreate)},
 		{Name: txn.CommandRead, readOnly: true, run: s.read},
+		{Name: txnctx.CommandEdit},
+		{Name: txnstate.CommandAuthorize, readOnly: true},
 		{Name: txn.CommandUpdate, run: s.update},
 		{Name: txn.CommandDelete, run: s.delete},
 		{Name: txn.CommandUpsert, upserts: true},

@@ -37,6 +37,9 @@ func (c *Command) Execute(call *modelapi.Call, out *modelapi.Effect) (abort *txn
 	if c.upserts {
 		return upsert(s, *call, out)
 	}
+	if c.Name == txnstate.CommandAuthorize {
+		return s.authorize(call).apply(call, out)
+	}
 	if call.Indexes != nil {
 		if abort = checkPhases(c, call); abort != nil {
 			return abort
@@ -57,6 +60,16 @@ func (c *Command) Execute(call *modelapi.Call, out *modelapi.Effect) (abort *txn
 	if abort = s.checkPrecondition(v, step, w.Committed, &p); abort != nil {
 		return abort
 	}
+	var added *rkcyv1.Step
+	if p.denial == nil { // AsCaller has its own errors, which a function may handle
+		d := s.checkBefore(c, call)
+		if !d.stops() && c.Name == txn.CommandSchedule {
+			added, d = s.checkScheduled(call)
+		}
+		if d.stops() {
+			return d.apply(call, out)
+		}
+	}
 	if v.GetSaga() != nil {
 		if c, abort = s.builtInUndo(v, c, step, w.Committed); abort != nil {
 			return abort
@@ -69,6 +82,8 @@ func (c *Command) Execute(call *modelapi.Call, out *modelapi.Effect) (abort *txn
 		err = p.denial
 	case readsStored && (!p.restricted || p.level == access.Full):
 		out.Result = w.Current.GetValue() // the stored bytes need no decoding
+	case c.Name == txnctx.CommandEdit:
+		out.Result, err = s.readForEdit(c, call, &p)
 	case c.raw != nil:
 		// Damage aborts the transaction. As an error of the call, the function could handle it and commit.
 		if err = c.raw(call, out); err != nil && txn.CodeOf(err) == errcode.DataLoss {
@@ -84,9 +99,15 @@ func (c *Command) Execute(call *modelapi.Call, out *modelapi.Effect) (abort *txn
 			out.Result = []byte{}
 			break
 		}
-		err = s.execute(c, call, &p, out)
+		var d verdict
+		if d, err = s.execute(c, call, &p, out); d.stops() {
+			return d.apply(call, out)
+		}
 	}
 	if err == nil {
+		if added != nil {
+			out.Steps = append(out.Steps, added)
+		}
 		out.Version = cmp.Or(out.Change.GetAfter(), w.Current).GetVersion()
 		return followLifetime(call, out)
 	}
@@ -114,8 +135,22 @@ func (s *Concern) open(w *modelapi.Copy, key string) (err *txn.Error) {
 	return err
 }
 
-// execute calls the handler of a command on a decoded working copy.
-func (s *Concern) execute(c *Command, call *modelapi.Call, p *permit, out *modelapi.Effect) (err error) {
+// readForEdit returns the result of txnctx.CommandEdit.
+func (s *Concern) readForEdit(c *Command, call *modelapi.Call, p *permit) ([]byte, error) {
+	w := call.Instance
+	switch {
+	case s.Definition.Mapping.InsertOnly:
+		return nil, s.errInsertOnly()
+	case w.Current.GetVersion() == 0:
+		return nil, s.missing(call.Step.GetKey())
+	case p.restricted && p.level < access.Full:
+		return c.encodeResult(call, s.maskResult(c, w.Decoded, p))
+	}
+	return w.Current.GetValue(), nil
+}
+
+// execute calls the handler of a command on a decoded working copy, and applies the write rule to the outcome.
+func (s *Concern) execute(c *Command, call *modelapi.Call, p *permit, out *modelapi.Effect) (d verdict, err error) {
 	w, key := call.Instance, call.Step.GetKey()
 	var room [4]position
 	var listed []position
@@ -132,9 +167,26 @@ func (s *Concern) execute(c *Command, call *modelapi.Call, p *permit, out *model
 		after, result, err = s.call(ctx, call.Visit, c, w, w.Decoded, call.Step.GetPayload())
 	}
 	if err != nil {
-		return txn.AsError(err)
+		return d, txn.AsError(err)
 	}
-	events, err := s.events(c, *published)
+	if !c.readOnly {
+		if d = s.checkAfter(call, after); d.stops() {
+			return d, nil
+		}
+	}
+	return d, s.describe(c, call, handled{after: after, result: result, published: *published}, listed, out)
+}
+
+// handled is what a handler has produced. after is nil if it has deleted the instance.
+type handled struct {
+	after, result proto.Message
+	published     []proto.Message
+}
+
+// describe validates what a handler has produced, and fills in out. listed has the instance's former positions in its indexes.
+func (s *Concern) describe(c *Command, call *modelapi.Call, h handled, listed []position, out *modelapi.Effect) error {
+	w, key, after, result := call.Instance, call.Step.GetKey(), h.after, h.result
+	events, err := s.events(c, h.published)
 	if err != nil {
 		return err
 	}

@@ -1,6 +1,8 @@
 package datamodel
 
 import (
+	"cmp"
+
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
@@ -32,7 +34,7 @@ func misplaced(name string) runFunc {
 
 // ExternalCall is a checked call of an external command.
 type ExternalCall struct {
-	// Unmet is set if the precondition of the step does not hold.
+	// Unmet is set if the precondition of the step does not hold, or the write rule refuses it.
 	Unmet *txn.Error
 	// Refusal is set if the caller may not make the call, or the instance does not exist.
 	Refusal *txn.Error
@@ -53,6 +55,11 @@ func (c *Command) Prepare(v *rkcyv1.Visit, instance *rkcyv1.Instance) *ExternalC
 		call.permit = s.permit(v, c, step, decoded)
 	}
 	call.Unmet, call.Refusal = s.checkPrecondition(v, step, instance, &call.permit), call.permit.denial
+	// Before the first call, a refusal stops the saga like an unmet precondition. Later, the calls so far must be undone.
+	if call.Refusal == nil {
+		call.Refusal = s.checkExternal(v, step, instance)
+		call.Unmet = cmp.Or(call.Unmet, call.Refusal)
+	}
 	if call.Refusal == nil && instance.GetVersion() == 0 {
 		call.Refusal = txn.AsError(s.missing(step.GetKey()))
 	}

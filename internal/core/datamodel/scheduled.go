@@ -63,6 +63,7 @@ func newScheduled(call *modelapi.Call, in *rkcyv1.SchedulePayload) *rkcyv1.Trans
 	}
 	txnstate.SetCaller(t, txnstate.CallerOf(parent))
 	t.KeptRoles = txnstate.KeptRoles(v)
+	guardScheduled(call, t)
 	return t
 }
 

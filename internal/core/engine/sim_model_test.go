@@ -57,6 +57,8 @@ func (*modelTx) RequestKey() string { return "" }
 
 func (*modelTx) Writes(string, int) ([]string, int) { panic("the programs use no iterator") }
 
+func (*modelTx) Failed(error) txn.RawFuture { panic("the programs use no Edit") }
+
 // NewKey and Rand return dummies, which simPrograms.stable replaces.
 func (*modelTx) NewKey() string   { return "" }
 func (*modelTx) Rand() *rand.Rand { return rand.New(rand.NewPCG(0, 0)) }

@@ -46,6 +46,10 @@ type benchApp struct {
 	request func() txn.Step
 	// unrecorded submits the requests as an edge submits reads: without an idempotency key.
 	unrecorded bool
+	// endUser, unless it is empty, is the caller of all requests.
+	endUser string
+	// unguarded submits the end user's requests without the write rule, as release 0.1.0 did.
+	unguarded bool
 	// watchdog may be nil.
 	watchdog engine.Watchdog
 	// callers is the number of transactions in flight; 0 means benchCallers.
@@ -115,6 +119,12 @@ func (a *benchApp) firstVisits(b testing.TB, n int, now time.Time) (visits []log
 		t, err := txnstate.NewTransaction(id, a.request(), now, now.Add(time.Minute))
 		if err != nil {
 			b.Fatal(err)
+		}
+		if a.endUser != "" {
+			txnstate.SetCaller(t, txn.Caller{ID: "jwt:" + a.endUser, Name: a.endUser, EndUser: true})
+			if !a.unguarded {
+				txnstate.Guard(t)
+			}
 		}
 		key := txnstate.CoordinatorKey(id.String())
 		topic, partition, _ := a.Route(a.IdempotencyCoordinator(), key)
@@ -214,6 +224,40 @@ func BenchmarkTrade(b *testing.B) {
 				b.ReportMetric(1000*float64(batches)/float64(b.N), "batches/1000op")
 			})
 		}
+	}
+}
+
+// ownedTrades is like rpgTrades for an end user, and characters that belong to the given owner.
+func ownedTrades(user, owner string) *benchApp {
+	app := rpgTrades(0)
+	app.endUser = user
+	unowned := app.row
+	app.row = func(concern, key string) proto.Message {
+		c := unowned(concern, key).(*rpgv1.Character)
+		c.Owner = owner
+		return c
+	}
+	return app
+}
+
+// BenchmarkWriteRule measures what the write rule adds to an end user's trade.
+func BenchmarkWriteRule(b *testing.B) {
+	for _, guarded := range []bool{false, true} {
+		b.Run(fmt.Sprint("guarded=", guarded), func(b *testing.B) {
+			b.ReportAllocs()
+			app := ownedTrades("ann", "ann")
+			app.unguarded = !guarded
+			app.run(b, 3*benchCharacters, b.N, 1, b.ResetTimer)
+		})
+	}
+}
+
+// Release 0.1.0 has stored transactions without the write rule, and they must finish as they would have.
+func TestTransactionFromBeforeTheWriteRuleIsNotChecked(t *testing.T) {
+	app := ownedTrades("ann", "bob")
+	app.unguarded = true
+	if total, _ := app.run(t, 0, 10, 2, func() {}); total.Committed != 10 {
+		t.Errorf("%d of 10 trades have committed", total.Committed)
 	}
 }
 

@@ -39,7 +39,8 @@ func trackOwnVersions(v *rkcyv1.Visit) {
 // changesInstance reports whether a call that succeeds is certain to have made the version that it returns.
 func changesInstance(call *rkcyv1.Step) bool {
 	switch call.GetCommand() {
-	case txn.CommandRead, txn.CommandEnsure, txn.CommandSchedule, txn.CommandCancel: // a compensation always has write access
+	// A compensation always has write access.
+	case txn.CommandRead, txnctx.CommandEdit, txn.CommandEnsure, txn.CommandSchedule, txn.CommandCancel:
 		return false
 	}
 	return call.GetAccess() == rkcyv1.Access_ACCESS_WRITE

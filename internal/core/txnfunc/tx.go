@@ -64,6 +64,8 @@ type tx struct {
 	unmatched int
 	// calls lists the calls of this run.
 	calls []*call
+	// failures lists the operations of this run that have failed without a call.
+	failures []*failure
 	// first is preallocated storage for the first few calls.
 	first struct {
 		calls [4]call
@@ -411,7 +413,7 @@ func (t *tx) take(s *rkcyv1.Step) *rkcyv1.Step {
 	return left[0]
 }
 
-// repeats reports whether s is the same call as a recorded one. Compensations and timeouts may differ.
+// repeats reports whether s is the same call as a recorded one. Compensations, timeouts and trust may differ.
 func repeats(s, recorded *rkcyv1.Step, payload proto.Message) bool {
 	if !sameTarget(s, recorded) || s.GetAsCaller() != recorded.GetAsCaller() ||
 		s.GetPrecondition() != nil && !proto.Equal(s.GetPrecondition(), recorded.GetPrecondition()) {
@@ -569,6 +571,9 @@ func (t *tx) outcome(response proto.Message, err error) Outcome {
 		return Outcome{State: Suspended}
 	}
 	if err != nil {
+		return Outcome{State: Failed, Err: t.failure(txn.AsError(err))}
+	}
+	if err := t.ignoredFailure(); err != nil {
 		return Outcome{State: Failed, Err: t.failure(txn.AsError(err))}
 	}
 	if t.unmatched > 0 {

@@ -22,6 +22,18 @@ func SetCaller(t *rkcyv1.Transaction, c txn.Caller) {
 	t.CallerName, t.CallerTenant, t.EndUser = c.Name, c.Tenant, c.EndUser
 }
 
+// guardedWire is the first protocol version with the write rule.
+const guardedWire = 2
+
+// Guard subjects t to the write rule if its caller is an end user. An older processor would ignore the rule, so it must
+// refuse t, unless t only reads.
+func Guard(t *rkcyv1.Transaction) {
+	t.Guarded = t.GetEndUser()
+	if t.GetGuarded() && t.GetCall().GetAccess() != rkcyv1.Access_ACCESS_READ {
+		t.Wire = max(t.GetWire(), guardedWire)
+	}
+}
+
 // CallerOf returns the authenticated caller of t, or the zero Caller if it has none.
 func CallerOf(t *rkcyv1.Transaction) txn.Caller {
 	c := txn.Caller{Name: t.GetCallerName(), Tenant: t.GetCallerTenant(), EndUser: t.GetEndUser()}

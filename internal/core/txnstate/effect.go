@@ -20,10 +20,17 @@ const (
 // rkcyv1.Reindex.
 const CommandReindex = "rkcy.reindex"
 
+// CommandAuthorize is the added step that applies the write rule to a command that is being scheduled. Its payload is the
+// name of that command.
+const CommandAuthorize = "rkcy.authorize"
+
 // IsDeferred reports whether s is an added step that runs only once the function has returned.
 func IsDeferred(s *rkcyv1.Step) bool {
-	command := s.GetCommand()
-	return s.GetOwner() != "" && command != CommandInsert && command != CommandRemove && command != txnctx.CommandRole
+	switch s.GetCommand() {
+	case CommandInsert, CommandRemove, CommandAuthorize, txnctx.CommandRole:
+		return false
+	}
+	return s.GetOwner() != ""
 }
 
 // FieldOverhead bounds the bytes that a protobuf field needs besides its value, including the growth of

@@ -41,6 +41,18 @@ func KeptRole(v *rkcyv1.Visit, key string) string {
 	return ""
 }
 
+// LastRole returns the role that the saga of v has last read in the membership with the given key, or else the one that it
+// has kept. It returns "" if there is neither.
+func LastRole(v *rkcyv1.Visit, key string) string {
+	for _, s := range roleReads(v.GetSaga().GetSteps()) {
+		if s.GetKey() == key {
+			role, _ := txnctx.RolesIn(s.GetResult().GetValue())
+			return role
+		}
+	}
+	return findRole(v.GetTxn().GetKeptRoles(), key)
+}
+
 // StoredRoles returns all roles that KeptRole can return for v, now or during its compensations.
 func StoredRoles(v *rkcyv1.Visit) (roles []string) {
 	for _, kept := range v.GetTxn().GetKeptRoles() {

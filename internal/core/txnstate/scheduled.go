@@ -114,7 +114,8 @@ func schedulePayload(name string, s txn.Step, outlives bool) (*rkcyv1.SchedulePa
 	if err != nil {
 		return nil, errors.New(err.Message)
 	}
-	if payload != nil { // a replay must produce the same bytes
+	p.Call.Trust = rkcyv1.Trust_TRUST_NONE // see Step.trusts_scheduled
+	if payload != nil {                    // a replay must produce the same bytes
 		p.Call.Payload = codec.Canonical(payload.ProtoReflect().Type(), p.GetCall().GetPayload())
 	}
 	if s.IsExternal {
@@ -122,6 +123,16 @@ func schedulePayload(name string, s txn.Step, outlives bool) (*rkcyv1.SchedulePa
 		p.Call, p.Saga = &rkcyv1.Step{Function: DeliveryFunction, Payload: delivery}, true
 	}
 	return p, nil
+}
+
+// schedulesTrusted reports whether the payload of a txn.ScheduleCall has a step that is marked as trusted.
+func schedulesTrusted(payload any) bool {
+	scheduled, ok := payload.(interface{ ScheduledCall() (string, txn.Step) })
+	if !ok {
+		return false
+	}
+	_, call := scheduled.ScheduledCall()
+	return call.Trusted
 }
 
 // DeliveryFunction is the name of the built-in saga that makes a scheduled call of a best-effort command. Its request is

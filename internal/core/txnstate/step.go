@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -72,6 +73,12 @@ func (a *Arena) EncodeStep(out *rkcyv1.Step, s *txn.Step, saga bool) (payload pr
 func (a *Arena) encodeStep(out *rkcyv1.Step, s *txn.Step, saga, keepUnknown bool) (payload proto.Message, _ *txn.Error) {
 	out.Function, out.Concern, out.Key, out.Command = s.Function, s.Concern, s.Key, s.Command
 	out.Access, out.AsCaller, out.External = s.Access, s.AsCaller, s.IsExternal
+	if s.Trusted {
+		out.Trust = rkcyv1.Trust_TRUST_FULL
+	}
+	if s.Command == txn.CommandSchedule {
+		out.TrustsScheduled = schedulesTrusted(s.Payload)
+	}
 	if s.Precondition != nil { // the step may run later, when its caller has reused the message
 		out.Precondition = proto.CloneOf(s.Precondition)
 	}
@@ -101,6 +108,9 @@ func checkStep(out *rkcyv1.Step, s *txn.Step, saga bool) error {
 		return errors.New("only a scheduled call can have a start time; pass the step to ScheduleCall, or use Sleep in a saga")
 	case s.IsExternal && !saga:
 		return errors.New("an external call cannot be rolled back or run under a lock; call it from a saga function")
+	case saga && s.Command == txnctx.CommandEdit:
+		return errors.New("a saga cannot use Edit, because its read and its write would commit separately; " +
+			"call a command, or a transaction function that uses Edit")
 	case saga && s.Access != rkcyv1.Access_ACCESS_READ && s.Compensation == "" && !s.NoCompensation:
 		return errors.New("a saga cannot undo this step: declare a compensation in the options of its rpc, " +
 			"or use CompensatedBy or WithoutCompensation")
@@ -109,6 +119,8 @@ func checkStep(out *rkcyv1.Step, s *txn.Step, saga bool) error {
 			"use Create, and handle ALREADY_EXISTS")
 	case s.Function == "":
 		return checkCommand(out)
+	case s.Trusted:
+		return errors.New("Trusted applies only to commands; use it on the calls within the function") //nolint:staticcheck // a Go name
 	case s.AsCaller:
 		return errors.New("AsCaller applies only to commands; use it on the calls within the function")
 	case s.Concern != "" || s.Key != "" || s.Command != "":
@@ -240,6 +252,9 @@ func StepSize(s *rkcyv1.Step) int {
 		len(s.GetResult().GetValue()) + framing
 	if s.GetResult().GetTimeMs() != 0 {
 		n += timeBytes
+	}
+	if s.GetTrust() != rkcyv1.Trust_TRUST_NONE || s.GetTrustsScheduled() {
+		n += 6
 	}
 	if extra := len(s.GetCompensation()) + len(s.GetOwner()); extra > 0 {
 		n += extra + 8

@@ -221,6 +221,10 @@ func (p *goPrinter) accessor() {
 	p.P("func ", p.accessorName, "(tx ", tx, ") ", calls, " { return ", calls, "{tx} }")
 	p.doc("AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.", "")
 	p.P("func (", c, " ", calls, ") AsCaller() ", calls, " { return ", calls, "{", implPackage.Ident("AsCaller"), "(", c, ".tx)} }")
+	if p.isFree("Trusted") {
+		p.doc("Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.", "")
+		p.P("func (", c, " ", calls, ") Trusted() ", calls, " { return ", calls, "{", implPackage.Ident("Trusted"), "(", c, ".tx)} }")
+	}
 	if p.memberships != nil {
 		p.requireRole(c)
 	}
@@ -235,6 +239,7 @@ func (p *goPrinter) accessor() {
 		return
 	}
 	method("Read", "id "+p.keyType(), "id", t, "")
+	p.findAndEdit()
 	method("Update", "in *"+t+", paths ...string", "in, paths...", t, "")
 	method("Upsert", "in *"+t+", paths ...string", "in, paths...", t, "")
 	method("Ensure", "in *"+t, "in", t, "")

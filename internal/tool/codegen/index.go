@@ -204,6 +204,7 @@ func (p *goPrinter) lookupMethods() {
 		p.P("return ", implPackage.Ident("Lookup"), "(c.tx, ", strconv.Quote(u.index), ", ", p.uniqueForm(u, "value"),
 			", ", p.readFunc(), ", ", p.uniqueValue(u), ")")
 		p.P("}")
+		p.findBy(u)
 	}
 }
 

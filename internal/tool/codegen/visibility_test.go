@@ -331,7 +331,7 @@ func TestErrorsConcealHiddenValues(t *testing.T) {
 		})
 	}
 	spend := viaVault("spend", func(tx txn.Tx, key string) error {
-		_, err := guarded.Heros(tx).Spend(key, &guarded.Gold{Value: 1000}).Get()
+		_, err := guarded.Heros(tx).Trusted().Spend(key, &guarded.Gold{Value: 1000}).Get()
 		return err
 	})
 	require := viaVault("require", func(tx txn.Tx, key string) error {
@@ -344,7 +344,7 @@ func TestErrorsConcealHiddenValues(t *testing.T) {
 		return err
 	})
 	mail := txn.NewSaga("mail", func(saga txn.Saga, _ *guarded.Gold) (*guarded.Hero, error) {
-		return guarded.Heros(saga).Mail("h", &guarded.Gold{Value: 1000}).Get()
+		return guarded.Heros(saga).Trusted().Mail("h", &guarded.Gold{Value: 1000}).Get()
 	})
 	r := newGuild(t, spend, require, duplicate, mail)
 	for _, c := range []struct {
@@ -365,14 +365,15 @@ func TestErrorsConcealHiddenValues(t *testing.T) {
 	}
 	concerntest.StartAs(t, r, alice, txn.Invoke[*guarded.Gold](spend, &guarded.Gold{})).Rejected(errcode.FailedPrecondition,
 		"only 900 gold")
-	concerntest.StartAs(t, r, mallory, guarded.HeroSpend("h", &guarded.Gold{Value: -1})).Rejected(errcode.InvalidArgument, "negative")
+	concerntest.StartAs(t, r, mallory, guarded.HeroSpend("h", &guarded.Gold{Value: -1}).Trusted()).
+		Rejected(errcode.InvalidArgument, "negative")
 	concerntest.StartAs(t, r, mallory, guarded.HeroCreate(&guarded.Hero{Id: "n", Email: hero().GetEmail()}).AsCaller()).
 		Rejected(errcode.AlreadyExists, hero().GetEmail()) // the caller has supplied the value
 }
 
 func TestConcealedErrorStaysFinal(t *testing.T) {
 	spend := txn.NewFunction("spend", func(tx txn.Tx, in *guarded.Gold) (*guarded.Hero, error) {
-		return guarded.Heros(tx).Spend("h", in).Get()
+		return guarded.Heros(tx).Trusted().Spend("h", in).Get()
 	})
 	step := txn.Invoke[*guarded.Hero](spend, &guarded.Gold{Value: fortune}).Step
 	if got := failure(t, newGuild(t, spend), mallory, step); strings.Contains(got, "limit") || !strings.Contains(got, "no_retry=true") {

@@ -148,6 +148,7 @@ func (c *Client) build(ctx context.Context, f *firstVisit, r *Request) error {
 
 	t.Request, t.Caller = r.Method, r.From
 	txnstate.SetCaller(t, r.Caller)
+	txnstate.Guard(t)
 	t.Headers = txnctx.Headers(ctx)
 	f.Headers = txnctx.RecordHeaders(t.GetHeaders())
 	setSpanTxnID(ctx, f.id)

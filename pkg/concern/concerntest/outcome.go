@@ -55,8 +55,8 @@ func (c Concern) At(now time.Time) Concern {
 	return c
 }
 
-// As returns a fixture in which commands have the given caller. Only a step marked with AsCaller is restricted by the
-// visibility rule.
+// As returns a fixture in which commands have the given caller. An end user's command cannot change what belongs to
+// someone else; see txn.TypedStep.Trusted.
 func (c Concern) As(caller txn.Caller) Concern {
 	c.caller = caller
 	return c

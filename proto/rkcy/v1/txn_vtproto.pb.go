@@ -64,6 +64,8 @@ func (m *Step) CloneVT() *Step {
 	r.Wait = m.Wait.CloneVT()
 	r.AsCaller = m.AsCaller
 	r.OmittedPayloadBytes = m.OmittedPayloadBytes
+	r.Trust = m.Trust
+	r.TrustsScheduled = m.TrustsScheduled
 	if rhs := m.Payload; rhs != nil {
 		tmpBytes := make([]byte, len(rhs))
 		copy(tmpBytes, rhs)
@@ -224,6 +226,7 @@ func (m *Transaction) CloneVT() *Transaction {
 	r.Schema = m.Schema
 	r.Live = m.Live
 	r.OriginalDueMs = m.OriginalDueMs
+	r.Guarded = m.Guarded
 	if rhs := m.Id; rhs != nil {
 		tmpBytes := make([]byte, len(rhs))
 		copy(tmpBytes, rhs)
@@ -2103,6 +2106,12 @@ func (this *Step) EqualVT(that *Step) bool {
 	if this.OmittedPayloadBytes != that.OmittedPayloadBytes {
 		return false
 	}
+	if this.Trust != that.Trust {
+		return false
+	}
+	if this.TrustsScheduled != that.TrustsScheduled {
+		return false
+	}
 	return string(this.unknownFields) == string(that.unknownFields)
 }
 
@@ -2375,6 +2384,9 @@ func (this *Transaction) EqualVT(that *Transaction) bool {
 		if vx != vy {
 			return false
 		}
+	}
+	if this.Guarded != that.Guarded {
+		return false
 	}
 	if string(this.Secret) != string(that.Secret) {
 		return false
@@ -5188,6 +5200,25 @@ func (m *Step) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.TrustsScheduled {
+		i--
+		if m.TrustsScheduled {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x3
+		i--
+		dAtA[i] = 0xe8
+	}
+	if m.Trust != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Trust))
+		i--
+		dAtA[i] = 0x3
+		i--
+		dAtA[i] = 0xe0
+	}
 	if m.OmittedPayloadBytes != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.OmittedPayloadBytes))
 		i--
@@ -5659,6 +5690,18 @@ func (m *Transaction) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		dAtA[i] = 0x6
 		i--
 		dAtA[i] = 0xa2
+	}
+	if m.Guarded {
+		i--
+		if m.Guarded {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x3
+		i--
+		dAtA[i] = 0xe0
 	}
 	if len(m.Sharers) > 0 {
 		for iNdEx := len(m.Sharers) - 1; iNdEx >= 0; iNdEx-- {
@@ -10507,6 +10550,12 @@ func (m *Step) SizeVT() (n int) {
 	if m.OmittedPayloadBytes != 0 {
 		n += 2 + protohelpers.SizeOfVarint(uint64(m.OmittedPayloadBytes))
 	}
+	if m.Trust != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.Trust))
+	}
+	if m.TrustsScheduled {
+		n += 3
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -10708,6 +10757,9 @@ func (m *Transaction) SizeVT() (n int) {
 			l = len(s)
 			n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
 		}
+	}
+	if m.Guarded {
+		n += 3
 	}
 	l = len(m.Secret)
 	if l > 0 {
@@ -13372,6 +13424,45 @@ func (m *Step) UnmarshalVT(dAtA []byte) error {
 					break
 				}
 			}
+		case 60:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Trust", wireType)
+			}
+			m.Trust = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Trust |= Trust(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 61:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field TrustsScheduled", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.TrustsScheduled = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -14767,6 +14858,26 @@ func (m *Transaction) UnmarshalVT(dAtA []byte) error {
 			}
 			m.Sharers = append(m.Sharers, string(dAtA[iNdEx:postIndex]))
 			iNdEx = postIndex
+		case 60:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Guarded", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.Guarded = bool(v != 0)
 		case 100:
 			if wireType != 2 {
 				return fmt.Errorf("proto: wrong wireType = %d for field Secret", wireType)

@@ -50,7 +50,7 @@ type Calls struct {
 
 // New returns the path of calls for a configuration. It has no methods until Register adds them.
 func New(cfg Config) (_ *Calls, err error) {
-	notes := &staffnote.Log{Logger: cfg.Logger}
+	notes := &staffnote.Log{Logger: cfg.Logger, Development: cfg.Development() != nil}
 	c := &Calls{
 		Config: cfg, Methods: MethodTable{}, ErrorMapper: rpcstatus.Mapper{Logger: cfg.Logger, Rules: cfg.Rules, Notes: notes},
 		Admission: newLimits(cfg, notes), Warnings: &Warnings{logger: cfg.Logger}, visibility: &visibility{rules: cfg.Rules},

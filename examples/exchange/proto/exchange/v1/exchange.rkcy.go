@@ -78,6 +78,9 @@ func Accounts(tx txn.Tx) AccountCalls { return AccountCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c AccountCalls) AsCaller() AccountCalls { return AccountCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c AccountCalls) Trusted() AccountCalls { return AccountCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step AccountCreate.
 func (c AccountCalls) Create(in *Account) txn.Future[*Account] {
 	return txn.Call(c.tx, AccountCreate(in))
@@ -86,6 +89,17 @@ func (c AccountCalls) Create(in *Account) txn.Future[*Account] {
 // Read calls the step AccountRead.
 func (c AccountCalls) Read(id string) txn.Future[*Account] {
 	return txn.Call(c.tx, AccountRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c AccountCalls) Find(id string) (_ *Account, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c AccountCalls) Edit(id string, change func(*Account) error) txn.Future[*Account] {
+	return rkcyimpl.Edit(c.tx, AccountRead(id), (*Account).GetId, change)
 }
 
 // Update calls the step AccountUpdate.
@@ -285,6 +299,9 @@ func Markets(tx txn.Tx) MarketCalls { return MarketCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c MarketCalls) AsCaller() MarketCalls { return MarketCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c MarketCalls) Trusted() MarketCalls { return MarketCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step MarketCreate.
 func (c MarketCalls) Create(in *Market) txn.Future[*Market] {
 	return txn.Call(c.tx, MarketCreate(in))
@@ -293,6 +310,17 @@ func (c MarketCalls) Create(in *Market) txn.Future[*Market] {
 // Read calls the step MarketRead.
 func (c MarketCalls) Read(id string) txn.Future[*Market] {
 	return txn.Call(c.tx, MarketRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c MarketCalls) Find(id string) (_ *Market, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c MarketCalls) Edit(id string, change func(*Market) error) txn.Future[*Market] {
+	return rkcyimpl.Edit(c.tx, MarketRead(id), (*Market).GetId, change)
 }
 
 // Update calls the step MarketUpdate.
@@ -454,6 +482,9 @@ func Orders(tx txn.Tx) OrderCalls { return OrderCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c OrderCalls) AsCaller() OrderCalls { return OrderCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c OrderCalls) Trusted() OrderCalls { return OrderCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step OrderCreate.
 func (c OrderCalls) Create(in *Order) txn.Future[*Order] {
 	return txn.Call(c.tx, OrderCreate(in))
@@ -462,6 +493,17 @@ func (c OrderCalls) Create(in *Order) txn.Future[*Order] {
 // Read calls the step OrderRead.
 func (c OrderCalls) Read(id string) txn.Future[*Order] {
 	return txn.Call(c.tx, OrderRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c OrderCalls) Find(id string) (_ *Order, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c OrderCalls) Edit(id string, change func(*Order) error) txn.Future[*Order] {
+	return rkcyimpl.Edit(c.tx, OrderRead(id), (*Order).GetId, change)
 }
 
 // Update calls the step OrderUpdate.
@@ -633,6 +675,9 @@ func Trades(tx txn.Tx) TradeCalls { return TradeCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c TradeCalls) AsCaller() TradeCalls { return TradeCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c TradeCalls) Trusted() TradeCalls { return TradeCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step TradeCreate.
 func (c TradeCalls) Create(in *Trade) txn.Future[*Trade] {
 	return txn.Call(c.tx, TradeCreate(in))
@@ -641,6 +686,17 @@ func (c TradeCalls) Create(in *Trade) txn.Future[*Trade] {
 // Read calls the step TradeRead.
 func (c TradeCalls) Read(id string) txn.Future[*Trade] {
 	return txn.Call(c.tx, TradeRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c TradeCalls) Find(id string) (_ *Trade, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c TradeCalls) Edit(id string, change func(*Trade) error) txn.Future[*Trade] {
+	return rkcyimpl.Edit(c.tx, TradeRead(id), (*Trade).GetId, change)
 }
 
 // Update calls the step TradeUpdate.
@@ -796,6 +852,9 @@ func Withdrawals(tx txn.Tx) WithdrawalCalls { return WithdrawalCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c WithdrawalCalls) AsCaller() WithdrawalCalls { return WithdrawalCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c WithdrawalCalls) Trusted() WithdrawalCalls { return WithdrawalCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step WithdrawalCreate.
 func (c WithdrawalCalls) Create(in *Withdrawal) txn.Future[*Withdrawal] {
 	return txn.Call(c.tx, WithdrawalCreate(in))
@@ -804,6 +863,17 @@ func (c WithdrawalCalls) Create(in *Withdrawal) txn.Future[*Withdrawal] {
 // Read calls the step WithdrawalRead.
 func (c WithdrawalCalls) Read(id string) txn.Future[*Withdrawal] {
 	return txn.Call(c.tx, WithdrawalRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c WithdrawalCalls) Find(id string) (_ *Withdrawal, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c WithdrawalCalls) Edit(id string, change func(*Withdrawal) error) txn.Future[*Withdrawal] {
+	return rkcyimpl.Edit(c.tx, WithdrawalRead(id), (*Withdrawal).GetId, change)
 }
 
 // Update calls the step WithdrawalUpdate.

@@ -72,6 +72,9 @@ func Players(tx txn.Tx) PlayerCalls { return PlayerCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c PlayerCalls) AsCaller() PlayerCalls { return PlayerCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c PlayerCalls) Trusted() PlayerCalls { return PlayerCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step PlayerCreate.
 func (c PlayerCalls) Create(in *Player) txn.Future[*Player] {
 	return txn.Call(c.tx, PlayerCreate(in))
@@ -80,6 +83,17 @@ func (c PlayerCalls) Create(in *Player) txn.Future[*Player] {
 // Read calls the step PlayerRead.
 func (c PlayerCalls) Read(id string) txn.Future[*Player] {
 	return txn.Call(c.tx, PlayerRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c PlayerCalls) Find(id string) (_ *Player, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c PlayerCalls) Edit(id string, change func(*Player) error) txn.Future[*Player] {
+	return rkcyimpl.Edit(c.tx, PlayerRead(id), (*Player).GetId, change)
 }
 
 // Update calls the step PlayerUpdate.
@@ -129,6 +143,11 @@ func (c PlayerCalls) SetOwner(id string, in *Owner) txn.Future[*Player] {
 // ReadByUsername reads the Player that has the given username. If there is none, the error has errcode.NotFound.
 func (c PlayerCalls) ReadByUsername(value string) (*Player, error) {
 	return rkcyimpl.Lookup(c.tx, "player_username", concern.Normalize(value), PlayerRead, func(m proto.Message) string { return concern.Normalize(m.(*Player).GetUsername()) })
+}
+
+// FindByUsername is like ReadByUsername, but does not fail if there is no such instance.
+func (c PlayerCalls) FindByUsername(value string) (_ *Player, found bool, _ error) {
+	return txn.Found(c.ReadByUsername(value))
 }
 
 // PlayerHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -326,6 +345,9 @@ func Characters(tx txn.Tx) CharacterCalls { return CharacterCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c CharacterCalls) AsCaller() CharacterCalls { return CharacterCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c CharacterCalls) Trusted() CharacterCalls { return CharacterCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step CharacterCreate.
 func (c CharacterCalls) Create(in *Character) txn.Future[*Character] {
 	return txn.Call(c.tx, CharacterCreate(in))
@@ -334,6 +356,17 @@ func (c CharacterCalls) Create(in *Character) txn.Future[*Character] {
 // Read calls the step CharacterRead.
 func (c CharacterCalls) Read(id string) txn.Future[*Character] {
 	return txn.Call(c.tx, CharacterRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c CharacterCalls) Find(id string) (_ *Character, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c CharacterCalls) Edit(id string, change func(*Character) error) txn.Future[*Character] {
+	return rkcyimpl.Edit(c.tx, CharacterRead(id), (*Character).GetId, change)
 }
 
 // Update calls the step CharacterUpdate.
@@ -554,6 +587,9 @@ func Offers(tx txn.Tx) OfferCalls { return OfferCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c OfferCalls) AsCaller() OfferCalls { return OfferCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c OfferCalls) Trusted() OfferCalls { return OfferCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step OfferCreate.
 func (c OfferCalls) Create(in *Offer) txn.Future[*Offer] {
 	return txn.Call(c.tx, OfferCreate(in))
@@ -562,6 +598,17 @@ func (c OfferCalls) Create(in *Offer) txn.Future[*Offer] {
 // Read calls the step OfferRead.
 func (c OfferCalls) Read(id string) txn.Future[*Offer] {
 	return txn.Call(c.tx, OfferRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c OfferCalls) Find(id string) (_ *Offer, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c OfferCalls) Edit(id string, change func(*Offer) error) txn.Future[*Offer] {
+	return rkcyimpl.Edit(c.tx, OfferRead(id), (*Offer).GetId, change)
 }
 
 // Update calls the step OfferUpdate.

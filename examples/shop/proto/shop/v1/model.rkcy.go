@@ -71,6 +71,9 @@ func Products(tx txn.Tx) ProductCalls { return ProductCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ProductCalls) AsCaller() ProductCalls { return ProductCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c ProductCalls) Trusted() ProductCalls { return ProductCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step ProductCreate.
 func (c ProductCalls) Create(in *Product) txn.Future[*Product] {
 	return txn.Call(c.tx, ProductCreate(in))
@@ -79,6 +82,17 @@ func (c ProductCalls) Create(in *Product) txn.Future[*Product] {
 // Read calls the step ProductRead.
 func (c ProductCalls) Read(id string) txn.Future[*Product] {
 	return txn.Call(c.tx, ProductRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c ProductCalls) Find(id string) (_ *Product, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c ProductCalls) Edit(id string, change func(*Product) error) txn.Future[*Product] {
+	return rkcyimpl.Edit(c.tx, ProductRead(id), (*Product).GetId, change)
 }
 
 // Update calls the step ProductUpdate.
@@ -269,6 +283,9 @@ func Carts(tx txn.Tx) CartCalls { return CartCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c CartCalls) AsCaller() CartCalls { return CartCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c CartCalls) Trusted() CartCalls { return CartCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step CartCreate.
 func (c CartCalls) Create(in *Cart) txn.Future[*Cart] {
 	return txn.Call(c.tx, CartCreate(in))
@@ -277,6 +294,17 @@ func (c CartCalls) Create(in *Cart) txn.Future[*Cart] {
 // Read calls the step CartRead.
 func (c CartCalls) Read(id string) txn.Future[*Cart] {
 	return txn.Call(c.tx, CartRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c CartCalls) Find(id string) (_ *Cart, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c CartCalls) Edit(id string, change func(*Cart) error) txn.Future[*Cart] {
+	return rkcyimpl.Edit(c.tx, CartRead(id), (*Cart).GetId, change)
 }
 
 // Update calls the step CartUpdate.
@@ -471,6 +499,9 @@ func Orders(tx txn.Tx) OrderCalls { return OrderCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c OrderCalls) AsCaller() OrderCalls { return OrderCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c OrderCalls) Trusted() OrderCalls { return OrderCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step OrderCreate.
 func (c OrderCalls) Create(in *Order) txn.Future[*Order] {
 	return txn.Call(c.tx, OrderCreate(in))
@@ -479,6 +510,17 @@ func (c OrderCalls) Create(in *Order) txn.Future[*Order] {
 // Read calls the step OrderRead.
 func (c OrderCalls) Read(id string) txn.Future[*Order] {
 	return txn.Call(c.tx, OrderRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c OrderCalls) Find(id string) (_ *Order, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c OrderCalls) Edit(id string, change func(*Order) error) txn.Future[*Order] {
+	return rkcyimpl.Edit(c.tx, OrderRead(id), (*Order).GetId, change)
 }
 
 // Update calls the step OrderUpdate.
@@ -713,6 +755,9 @@ func Reports(tx txn.Tx) ReportCalls { return ReportCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ReportCalls) AsCaller() ReportCalls { return ReportCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c ReportCalls) Trusted() ReportCalls { return ReportCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step ReportCreate.
 func (c ReportCalls) Create(in *Report) txn.Future[*Report] {
 	return txn.Call(c.tx, ReportCreate(in))
@@ -721,6 +766,17 @@ func (c ReportCalls) Create(in *Report) txn.Future[*Report] {
 // Read calls the step ReportRead.
 func (c ReportCalls) Read(id string) txn.Future[*Report] {
 	return txn.Call(c.tx, ReportRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c ReportCalls) Find(id string) (_ *Report, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c ReportCalls) Edit(id string, change func(*Report) error) txn.Future[*Report] {
+	return rkcyimpl.Edit(c.tx, ReportRead(id), (*Report).GetId, change)
 }
 
 // Update calls the step ReportUpdate.

@@ -60,6 +60,9 @@ func Shows(tx txn.Tx) ShowCalls { return ShowCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ShowCalls) AsCaller() ShowCalls { return ShowCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c ShowCalls) Trusted() ShowCalls { return ShowCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step ShowCreate.
 func (c ShowCalls) Create(in *Show) txn.Future[*Show] {
 	return txn.Call(c.tx, ShowCreate(in))
@@ -68,6 +71,17 @@ func (c ShowCalls) Create(in *Show) txn.Future[*Show] {
 // Read calls the step ShowRead.
 func (c ShowCalls) Read(id string) txn.Future[*Show] {
 	return txn.Call(c.tx, ShowRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c ShowCalls) Find(id string) (_ *Show, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c ShowCalls) Edit(id string, change func(*Show) error) txn.Future[*Show] {
+	return rkcyimpl.Edit(c.tx, ShowRead(id), (*Show).GetId, change)
 }
 
 // Update calls the step ShowUpdate.
@@ -103,6 +117,11 @@ func (c ShowCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 // ReadByTitle reads the Show that has the given title. If there is none, the error has errcode.NotFound.
 func (c ShowCalls) ReadByTitle(value string) (*Show, error) {
 	return rkcyimpl.Lookup(c.tx, "show_title", concern.Normalize(value), ShowRead, func(m proto.Message) string { return concern.Normalize(m.(*Show).GetTitle()) })
+}
+
+// FindByTitle is like ReadByTitle, but does not fail if there is no such instance.
+func (c ShowCalls) FindByTitle(value string) (_ *Show, found bool, _ error) {
+	return txn.Found(c.ReadByTitle(value))
 }
 
 // ShowHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -248,6 +267,9 @@ func Seats(tx txn.Tx) SeatCalls { return SeatCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c SeatCalls) AsCaller() SeatCalls { return SeatCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c SeatCalls) Trusted() SeatCalls { return SeatCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step SeatCreate.
 func (c SeatCalls) Create(in *Seat) txn.Future[*Seat] {
 	return txn.Call(c.tx, SeatCreate(in))
@@ -256,6 +278,17 @@ func (c SeatCalls) Create(in *Seat) txn.Future[*Seat] {
 // Read calls the step SeatRead.
 func (c SeatCalls) Read(id string) txn.Future[*Seat] {
 	return txn.Call(c.tx, SeatRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c SeatCalls) Find(id string) (_ *Seat, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c SeatCalls) Edit(id string, change func(*Seat) error) txn.Future[*Seat] {
+	return rkcyimpl.Edit(c.tx, SeatRead(id), (*Seat).GetId, change)
 }
 
 // Update calls the step SeatUpdate.

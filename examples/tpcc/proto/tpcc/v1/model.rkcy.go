@@ -105,6 +105,9 @@ func Warehouses(tx txn.Tx) WarehouseCalls { return WarehouseCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c WarehouseCalls) AsCaller() WarehouseCalls { return WarehouseCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c WarehouseCalls) Trusted() WarehouseCalls { return WarehouseCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step WarehouseCreate.
 func (c WarehouseCalls) Create(in *Warehouse) txn.Future[*Warehouse] {
 	return txn.Call(c.tx, WarehouseCreate(in))
@@ -113,6 +116,17 @@ func (c WarehouseCalls) Create(in *Warehouse) txn.Future[*Warehouse] {
 // Read calls the step WarehouseRead.
 func (c WarehouseCalls) Read(id WarehouseKey) txn.Future[*Warehouse] {
 	return txn.Call(c.tx, WarehouseRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c WarehouseCalls) Find(id WarehouseKey) (_ *Warehouse, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c WarehouseCalls) Edit(id WarehouseKey, change func(*Warehouse) error) txn.Future[*Warehouse] {
+	return rkcyimpl.Edit(c.tx, WarehouseRead(id), (*Warehouse).GetWId, change)
 }
 
 // Update calls the step WarehouseUpdate.
@@ -346,6 +360,9 @@ func Districts(tx txn.Tx) DistrictCalls { return DistrictCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c DistrictCalls) AsCaller() DistrictCalls { return DistrictCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c DistrictCalls) Trusted() DistrictCalls { return DistrictCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step DistrictCreate.
 func (c DistrictCalls) Create(in *District) txn.Future[*District] {
 	return txn.Call(c.tx, DistrictCreate(in))
@@ -354,6 +371,17 @@ func (c DistrictCalls) Create(in *District) txn.Future[*District] {
 // Read calls the step DistrictRead.
 func (c DistrictCalls) Read(id DistrictKey) txn.Future[*District] {
 	return txn.Call(c.tx, DistrictRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c DistrictCalls) Find(id DistrictKey) (_ *District, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c DistrictCalls) Edit(id DistrictKey, change func(*District) error) txn.Future[*District] {
+	return rkcyimpl.Edit(c.tx, DistrictRead(id), (*District).GetId, change)
 }
 
 // Update calls the step DistrictUpdate.
@@ -619,6 +647,9 @@ func Customers(tx txn.Tx) CustomerCalls { return CustomerCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c CustomerCalls) AsCaller() CustomerCalls { return CustomerCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c CustomerCalls) Trusted() CustomerCalls { return CustomerCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step CustomerCreate.
 func (c CustomerCalls) Create(in *Customer) txn.Future[*Customer] {
 	return txn.Call(c.tx, CustomerCreate(in))
@@ -627,6 +658,17 @@ func (c CustomerCalls) Create(in *Customer) txn.Future[*Customer] {
 // Read calls the step CustomerRead.
 func (c CustomerCalls) Read(id CustomerKey) txn.Future[*Customer] {
 	return txn.Call(c.tx, CustomerRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c CustomerCalls) Find(id CustomerKey) (_ *Customer, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c CustomerCalls) Edit(id CustomerKey, change func(*Customer) error) txn.Future[*Customer] {
+	return rkcyimpl.Edit(c.tx, CustomerRead(id), (*Customer).GetId, change)
 }
 
 // Update calls the step CustomerUpdate.
@@ -884,6 +926,9 @@ func Histories(tx txn.Tx) HistoryCalls { return HistoryCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c HistoryCalls) AsCaller() HistoryCalls { return HistoryCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c HistoryCalls) Trusted() HistoryCalls { return HistoryCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step HistoryCreate.
 func (c HistoryCalls) Create(in *History) txn.Future[*History] {
 	return txn.Call(c.tx, HistoryCreate(in))
@@ -892,6 +937,17 @@ func (c HistoryCalls) Create(in *History) txn.Future[*History] {
 // Read calls the step HistoryRead.
 func (c HistoryCalls) Read(id HistoryKey) txn.Future[*History] {
 	return txn.Call(c.tx, HistoryRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c HistoryCalls) Find(id HistoryKey) (_ *History, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c HistoryCalls) Edit(id HistoryKey, change func(*History) error) txn.Future[*History] {
+	return rkcyimpl.Edit(c.tx, HistoryRead(id), (*History).GetId, change)
 }
 
 // Update calls the step HistoryUpdate.
@@ -1082,6 +1138,9 @@ func Orders(tx txn.Tx) OrderCalls { return OrderCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c OrderCalls) AsCaller() OrderCalls { return OrderCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c OrderCalls) Trusted() OrderCalls { return OrderCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step OrderCreate.
 func (c OrderCalls) Create(in *Order) txn.Future[*Order] {
 	return txn.Call(c.tx, OrderCreate(in))
@@ -1090,6 +1149,17 @@ func (c OrderCalls) Create(in *Order) txn.Future[*Order] {
 // Read calls the step OrderRead.
 func (c OrderCalls) Read(id OrderKey) txn.Future[*Order] {
 	return txn.Call(c.tx, OrderRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c OrderCalls) Find(id OrderKey) (_ *Order, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c OrderCalls) Edit(id OrderKey, change func(*Order) error) txn.Future[*Order] {
+	return rkcyimpl.Edit(c.tx, OrderRead(id), (*Order).GetId, change)
 }
 
 // Update calls the step OrderUpdate.
@@ -1308,6 +1378,9 @@ func (c NewOrderRowCalls) AsCaller() NewOrderRowCalls {
 	return NewOrderRowCalls{rkcyimpl.AsCaller(c.tx)}
 }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c NewOrderRowCalls) Trusted() NewOrderRowCalls { return NewOrderRowCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step NewOrderRowCreate.
 func (c NewOrderRowCalls) Create(in *NewOrderRow) txn.Future[*NewOrderRow] {
 	return txn.Call(c.tx, NewOrderRowCreate(in))
@@ -1316,6 +1389,17 @@ func (c NewOrderRowCalls) Create(in *NewOrderRow) txn.Future[*NewOrderRow] {
 // Read calls the step NewOrderRowRead.
 func (c NewOrderRowCalls) Read(id NewOrderRowKey) txn.Future[*NewOrderRow] {
 	return txn.Call(c.tx, NewOrderRowRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c NewOrderRowCalls) Find(id NewOrderRowKey) (_ *NewOrderRow, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c NewOrderRowCalls) Edit(id NewOrderRowKey, change func(*NewOrderRow) error) txn.Future[*NewOrderRow] {
+	return rkcyimpl.Edit(c.tx, NewOrderRowRead(id), (*NewOrderRow).GetId, change)
 }
 
 // Update calls the step NewOrderRowUpdate.
@@ -1515,6 +1599,9 @@ func OrderLines(tx txn.Tx) OrderLineCalls { return OrderLineCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c OrderLineCalls) AsCaller() OrderLineCalls { return OrderLineCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c OrderLineCalls) Trusted() OrderLineCalls { return OrderLineCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step OrderLineCreate.
 func (c OrderLineCalls) Create(in *OrderLine) txn.Future[*OrderLine] {
 	return txn.Call(c.tx, OrderLineCreate(in))
@@ -1523,6 +1610,17 @@ func (c OrderLineCalls) Create(in *OrderLine) txn.Future[*OrderLine] {
 // Read calls the step OrderLineRead.
 func (c OrderLineCalls) Read(id OrderLineKey) txn.Future[*OrderLine] {
 	return txn.Call(c.tx, OrderLineRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c OrderLineCalls) Find(id OrderLineKey) (_ *OrderLine, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c OrderLineCalls) Edit(id OrderLineKey, change func(*OrderLine) error) txn.Future[*OrderLine] {
+	return rkcyimpl.Edit(c.tx, OrderLineRead(id), (*OrderLine).GetId, change)
 }
 
 // Update calls the step OrderLineUpdate.
@@ -1736,6 +1834,9 @@ func Items(tx txn.Tx) ItemCalls { return ItemCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ItemCalls) AsCaller() ItemCalls { return ItemCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c ItemCalls) Trusted() ItemCalls { return ItemCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step ItemCreate.
 func (c ItemCalls) Create(in *Item) txn.Future[*Item] {
 	return txn.Call(c.tx, ItemCreate(in))
@@ -1744,6 +1845,17 @@ func (c ItemCalls) Create(in *Item) txn.Future[*Item] {
 // Read calls the step ItemRead.
 func (c ItemCalls) Read(id ItemKey) txn.Future[*Item] {
 	return txn.Call(c.tx, ItemRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c ItemCalls) Find(id ItemKey) (_ *Item, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c ItemCalls) Edit(id ItemKey, change func(*Item) error) txn.Future[*Item] {
+	return rkcyimpl.Edit(c.tx, ItemRead(id), (*Item).GetIId, change)
 }
 
 // Update calls the step ItemUpdate.
@@ -1935,6 +2047,9 @@ func Stocks(tx txn.Tx) StockCalls { return StockCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c StockCalls) AsCaller() StockCalls { return StockCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c StockCalls) Trusted() StockCalls { return StockCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step StockCreate.
 func (c StockCalls) Create(in *Stock) txn.Future[*Stock] {
 	return txn.Call(c.tx, StockCreate(in))
@@ -1943,6 +2058,17 @@ func (c StockCalls) Create(in *Stock) txn.Future[*Stock] {
 // Read calls the step StockRead.
 func (c StockCalls) Read(id StockKey) txn.Future[*Stock] {
 	return txn.Call(c.tx, StockRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c StockCalls) Find(id StockKey) (_ *Stock, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c StockCalls) Edit(id StockKey, change func(*Stock) error) txn.Future[*Stock] {
+	return rkcyimpl.Edit(c.tx, StockRead(id), (*Stock).GetId, change)
 }
 
 // Update calls the step StockUpdate.

@@ -59,6 +59,9 @@ func Guardeds(tx txn.Tx) GuardedCalls { return GuardedCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c GuardedCalls) AsCaller() GuardedCalls { return GuardedCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c GuardedCalls) Trusted() GuardedCalls { return GuardedCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step GuardedCreate.
 func (c GuardedCalls) Create(in *Guarded) txn.Future[*Guarded] {
 	return txn.Call(c.tx, GuardedCreate(in))
@@ -67,6 +70,17 @@ func (c GuardedCalls) Create(in *Guarded) txn.Future[*Guarded] {
 // Read calls the step GuardedRead.
 func (c GuardedCalls) Read(id string) txn.Future[*Guarded] {
 	return txn.Call(c.tx, GuardedRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c GuardedCalls) Find(id string) (_ *Guarded, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c GuardedCalls) Edit(id string, change func(*Guarded) error) txn.Future[*Guarded] {
+	return rkcyimpl.Edit(c.tx, GuardedRead(id), (*Guarded).GetId, change)
 }
 
 // Update calls the step GuardedUpdate.

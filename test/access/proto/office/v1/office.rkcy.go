@@ -61,6 +61,9 @@ func Notes(tx txn.Tx) NoteCalls { return NoteCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c NoteCalls) AsCaller() NoteCalls { return NoteCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c NoteCalls) Trusted() NoteCalls { return NoteCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step NoteCreate.
 func (c NoteCalls) Create(in *Note) txn.Future[*Note] {
 	return txn.Call(c.tx, NoteCreate(in))
@@ -69,6 +72,17 @@ func (c NoteCalls) Create(in *Note) txn.Future[*Note] {
 // Read calls the step NoteRead.
 func (c NoteCalls) Read(id string) txn.Future[*Note] {
 	return txn.Call(c.tx, NoteRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c NoteCalls) Find(id string) (_ *Note, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c NoteCalls) Edit(id string, change func(*Note) error) txn.Future[*Note] {
+	return rkcyimpl.Edit(c.tx, NoteRead(id), (*Note).GetId, change)
 }
 
 // Update calls the step NoteUpdate.
@@ -113,6 +127,11 @@ func (c NoteCalls) ByText(text string) concern.Range[string, *Note, struct{}] {
 // ReadByAlias reads the Note that has the given alias. If there is none, the error has errcode.NotFound.
 func (c NoteCalls) ReadByAlias(value string) (*Note, error) {
 	return rkcyimpl.Lookup(c.tx, "note_alias", value, NoteRead, func(m proto.Message) string { return m.(*Note).GetAlias() })
+}
+
+// FindByAlias is like ReadByAlias, but does not fail if there is no such instance.
+func (c NoteCalls) FindByAlias(value string) (_ *Note, found bool, _ error) {
+	return txn.Found(c.ReadByAlias(value))
 }
 
 // NoteHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -250,6 +269,9 @@ func Profiles(tx txn.Tx) ProfileCalls { return ProfileCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ProfileCalls) AsCaller() ProfileCalls { return ProfileCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c ProfileCalls) Trusted() ProfileCalls { return ProfileCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step ProfileCreate.
 func (c ProfileCalls) Create(in *Profile) txn.Future[*Profile] {
 	return txn.Call(c.tx, ProfileCreate(in))
@@ -258,6 +280,17 @@ func (c ProfileCalls) Create(in *Profile) txn.Future[*Profile] {
 // Read calls the step ProfileRead.
 func (c ProfileCalls) Read(id string) txn.Future[*Profile] {
 	return txn.Call(c.tx, ProfileRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c ProfileCalls) Find(id string) (_ *Profile, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c ProfileCalls) Edit(id string, change func(*Profile) error) txn.Future[*Profile] {
+	return rkcyimpl.Edit(c.tx, ProfileRead(id), (*Profile).GetId, change)
 }
 
 // Update calls the step ProfileUpdate.
@@ -453,6 +486,9 @@ func Boards(tx txn.Tx) BoardCalls { return BoardCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c BoardCalls) AsCaller() BoardCalls { return BoardCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c BoardCalls) Trusted() BoardCalls { return BoardCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step BoardCreate.
 func (c BoardCalls) Create(in *Board) txn.Future[*Board] {
 	return txn.Call(c.tx, BoardCreate(in))
@@ -461,6 +497,17 @@ func (c BoardCalls) Create(in *Board) txn.Future[*Board] {
 // Read calls the step BoardRead.
 func (c BoardCalls) Read(id string) txn.Future[*Board] {
 	return txn.Call(c.tx, BoardRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c BoardCalls) Find(id string) (_ *Board, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c BoardCalls) Edit(id string, change func(*Board) error) txn.Future[*Board] {
+	return rkcyimpl.Edit(c.tx, BoardRead(id), (*Board).GetId, change)
 }
 
 // Update calls the step BoardUpdate.
@@ -603,6 +650,9 @@ func Ledgers(tx txn.Tx) LedgerCalls { return LedgerCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c LedgerCalls) AsCaller() LedgerCalls { return LedgerCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c LedgerCalls) Trusted() LedgerCalls { return LedgerCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step LedgerCreate.
 func (c LedgerCalls) Create(in *Ledger) txn.Future[*Ledger] {
 	return txn.Call(c.tx, LedgerCreate(in))
@@ -611,6 +661,17 @@ func (c LedgerCalls) Create(in *Ledger) txn.Future[*Ledger] {
 // Read calls the step LedgerRead.
 func (c LedgerCalls) Read(id string) txn.Future[*Ledger] {
 	return txn.Call(c.tx, LedgerRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c LedgerCalls) Find(id string) (_ *Ledger, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c LedgerCalls) Edit(id string, change func(*Ledger) error) txn.Future[*Ledger] {
+	return rkcyimpl.Edit(c.tx, LedgerRead(id), (*Ledger).GetId, change)
 }
 
 // Update calls the step LedgerUpdate.

@@ -59,6 +59,9 @@ func Employees(tx txn.Tx) EmployeeCalls { return EmployeeCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c EmployeeCalls) AsCaller() EmployeeCalls { return EmployeeCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c EmployeeCalls) Trusted() EmployeeCalls { return EmployeeCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step EmployeeCreate.
 func (c EmployeeCalls) Create(in *Employee) txn.Future[*Employee] {
 	return txn.Call(c.tx, EmployeeCreate(in))
@@ -67,6 +70,17 @@ func (c EmployeeCalls) Create(in *Employee) txn.Future[*Employee] {
 // Read calls the step EmployeeRead.
 func (c EmployeeCalls) Read(id string) txn.Future[*Employee] {
 	return txn.Call(c.tx, EmployeeRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c EmployeeCalls) Find(id string) (_ *Employee, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c EmployeeCalls) Edit(id string, change func(*Employee) error) txn.Future[*Employee] {
+	return rkcyimpl.Edit(c.tx, EmployeeRead(id), (*Employee).GetId, change)
 }
 
 // Update calls the step EmployeeUpdate.

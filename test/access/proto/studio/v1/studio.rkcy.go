@@ -86,6 +86,9 @@ func Staffers(tx txn.Tx) StafferCalls { return StafferCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c StafferCalls) AsCaller() StafferCalls { return StafferCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c StafferCalls) Trusted() StafferCalls { return StafferCalls{rkcyimpl.Trusted(c.tx)} }
+
 // RequireRole returns an error with errcode.PermissionDenied if the caller is an end user who is not a member
 // of the tenant or, if roles are given, has none of them. It sees the membership as it was before the
 // transaction. The function must return any error.
@@ -101,6 +104,17 @@ func (c StafferCalls) Create(in *Staffer) txn.Future[*Staffer] {
 // Read calls the step StafferRead.
 func (c StafferCalls) Read(id StafferKey) txn.Future[*Staffer] {
 	return txn.Call(c.tx, StafferRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c StafferCalls) Find(id StafferKey) (_ *Staffer, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c StafferCalls) Edit(id StafferKey, change func(*Staffer) error) txn.Future[*Staffer] {
+	return rkcyimpl.Edit(c.tx, StafferRead(id), (*Staffer).GetId, change)
 }
 
 // Update calls the step StafferUpdate.
@@ -246,6 +260,9 @@ func Bookings(tx txn.Tx) BookingCalls { return BookingCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c BookingCalls) AsCaller() BookingCalls { return BookingCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c BookingCalls) Trusted() BookingCalls { return BookingCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step BookingCreate.
 func (c BookingCalls) Create(in *Booking) txn.Future[*Booking] {
 	return txn.Call(c.tx, BookingCreate(in))
@@ -254,6 +271,17 @@ func (c BookingCalls) Create(in *Booking) txn.Future[*Booking] {
 // Read calls the step BookingRead.
 func (c BookingCalls) Read(id string) txn.Future[*Booking] {
 	return txn.Call(c.tx, BookingRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c BookingCalls) Find(id string) (_ *Booking, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c BookingCalls) Edit(id string, change func(*Booking) error) txn.Future[*Booking] {
+	return rkcyimpl.Edit(c.tx, BookingRead(id), (*Booking).GetId, change)
 }
 
 // Update calls the step BookingUpdate.
@@ -438,6 +466,9 @@ func Tutors(tx txn.Tx) TutorCalls { return TutorCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c TutorCalls) AsCaller() TutorCalls { return TutorCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c TutorCalls) Trusted() TutorCalls { return TutorCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step TutorCreate.
 func (c TutorCalls) Create(in *Tutor) txn.Future[*Tutor] {
 	return txn.Call(c.tx, TutorCreate(in))
@@ -446,6 +477,17 @@ func (c TutorCalls) Create(in *Tutor) txn.Future[*Tutor] {
 // Read calls the step TutorRead.
 func (c TutorCalls) Read(id string) txn.Future[*Tutor] {
 	return txn.Call(c.tx, TutorRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c TutorCalls) Find(id string) (_ *Tutor, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c TutorCalls) Edit(id string, change func(*Tutor) error) txn.Future[*Tutor] {
+	return rkcyimpl.Edit(c.tx, TutorRead(id), (*Tutor).GetId, change)
 }
 
 // Update calls the step TutorUpdate.
@@ -593,6 +635,9 @@ func Carts(tx txn.Tx) CartCalls { return CartCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c CartCalls) AsCaller() CartCalls { return CartCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c CartCalls) Trusted() CartCalls { return CartCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step CartCreate.
 func (c CartCalls) Create(in *Cart) txn.Future[*Cart] {
 	return txn.Call(c.tx, CartCreate(in))
@@ -601,6 +646,17 @@ func (c CartCalls) Create(in *Cart) txn.Future[*Cart] {
 // Read calls the step CartRead.
 func (c CartCalls) Read(id string) txn.Future[*Cart] {
 	return txn.Call(c.tx, CartRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c CartCalls) Find(id string) (_ *Cart, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c CartCalls) Edit(id string, change func(*Cart) error) txn.Future[*Cart] {
+	return rkcyimpl.Edit(c.tx, CartRead(id), (*Cart).GetId, change)
 }
 
 // Update calls the step CartUpdate.
@@ -739,6 +795,9 @@ func Items(tx txn.Tx) ItemCalls { return ItemCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ItemCalls) AsCaller() ItemCalls { return ItemCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c ItemCalls) Trusted() ItemCalls { return ItemCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step ItemCreate.
 func (c ItemCalls) Create(in *Item) txn.Future[*Item] {
 	return txn.Call(c.tx, ItemCreate(in))
@@ -747,6 +806,17 @@ func (c ItemCalls) Create(in *Item) txn.Future[*Item] {
 // Read calls the step ItemRead.
 func (c ItemCalls) Read(id string) txn.Future[*Item] {
 	return txn.Call(c.tx, ItemRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c ItemCalls) Find(id string) (_ *Item, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c ItemCalls) Edit(id string, change func(*Item) error) txn.Future[*Item] {
+	return rkcyimpl.Edit(c.tx, ItemRead(id), (*Item).GetId, change)
 }
 
 // Update calls the step ItemUpdate.

@@ -59,6 +59,9 @@ func Orgs(tx txn.Tx) OrgCalls { return OrgCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c OrgCalls) AsCaller() OrgCalls { return OrgCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c OrgCalls) Trusted() OrgCalls { return OrgCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step OrgCreate.
 func (c OrgCalls) Create(in *Org) txn.Future[*Org] {
 	return txn.Call(c.tx, OrgCreate(in))
@@ -67,6 +70,17 @@ func (c OrgCalls) Create(in *Org) txn.Future[*Org] {
 // Read calls the step OrgRead.
 func (c OrgCalls) Read(id string) txn.Future[*Org] {
 	return txn.Call(c.tx, OrgRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c OrgCalls) Find(id string) (_ *Org, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c OrgCalls) Edit(id string, change func(*Org) error) txn.Future[*Org] {
+	return rkcyimpl.Edit(c.tx, OrgRead(id), (*Org).GetId, change)
 }
 
 // Update calls the step OrgUpdate.
@@ -228,6 +242,9 @@ func Members(tx txn.Tx) MemberCalls { return MemberCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c MemberCalls) AsCaller() MemberCalls { return MemberCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c MemberCalls) Trusted() MemberCalls { return MemberCalls{rkcyimpl.Trusted(c.tx)} }
+
 // RequireRole returns an error with errcode.PermissionDenied if the caller is an end user who is not a member
 // of the tenant or, if roles are given, has none of them. It sees the membership as it was before the
 // transaction. The function must return any error.
@@ -243,6 +260,17 @@ func (c MemberCalls) Create(in *Member) txn.Future[*Member] {
 // Read calls the step MemberRead.
 func (c MemberCalls) Read(id MemberKey) txn.Future[*Member] {
 	return txn.Call(c.tx, MemberRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c MemberCalls) Find(id MemberKey) (_ *Member, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c MemberCalls) Edit(id MemberKey, change func(*Member) error) txn.Future[*Member] {
+	return rkcyimpl.Edit(c.tx, MemberRead(id), (*Member).GetId, change)
 }
 
 // Update calls the step MemberUpdate.
@@ -412,6 +440,9 @@ func Invitations(tx txn.Tx) InvitationCalls { return InvitationCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c InvitationCalls) AsCaller() InvitationCalls { return InvitationCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c InvitationCalls) Trusted() InvitationCalls { return InvitationCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step InvitationCreate.
 func (c InvitationCalls) Create(in *Invitation) txn.Future[*Invitation] {
 	return txn.Call(c.tx, InvitationCreate(in))
@@ -420,6 +451,17 @@ func (c InvitationCalls) Create(in *Invitation) txn.Future[*Invitation] {
 // Read calls the step InvitationRead.
 func (c InvitationCalls) Read(id string) txn.Future[*Invitation] {
 	return txn.Call(c.tx, InvitationRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c InvitationCalls) Find(id string) (_ *Invitation, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c InvitationCalls) Edit(id string, change func(*Invitation) error) txn.Future[*Invitation] {
+	return rkcyimpl.Edit(c.tx, InvitationRead(id), (*Invitation).GetCodeHash, change)
 }
 
 // Update calls the step InvitationUpdate.
@@ -603,6 +645,9 @@ func Docs(tx txn.Tx) DocCalls { return DocCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c DocCalls) AsCaller() DocCalls { return DocCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c DocCalls) Trusted() DocCalls { return DocCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step DocCreate.
 func (c DocCalls) Create(in *Doc) txn.Future[*Doc] {
 	return txn.Call(c.tx, DocCreate(in))
@@ -611,6 +656,17 @@ func (c DocCalls) Create(in *Doc) txn.Future[*Doc] {
 // Read calls the step DocRead.
 func (c DocCalls) Read(id DocKey) txn.Future[*Doc] {
 	return txn.Call(c.tx, DocRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c DocCalls) Find(id DocKey) (_ *Doc, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c DocCalls) Edit(id DocKey, change func(*Doc) error) txn.Future[*Doc] {
+	return rkcyimpl.Edit(c.tx, DocRead(id), (*Doc).GetId, change)
 }
 
 // Update calls the step DocUpdate.
@@ -828,6 +884,9 @@ func Tasks(tx txn.Tx) TaskCalls { return TaskCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c TaskCalls) AsCaller() TaskCalls { return TaskCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c TaskCalls) Trusted() TaskCalls { return TaskCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step TaskCreate.
 func (c TaskCalls) Create(in *Task) txn.Future[*Task] {
 	return txn.Call(c.tx, TaskCreate(in))
@@ -836,6 +895,17 @@ func (c TaskCalls) Create(in *Task) txn.Future[*Task] {
 // Read calls the step TaskRead.
 func (c TaskCalls) Read(id TaskKey) txn.Future[*Task] {
 	return txn.Call(c.tx, TaskRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c TaskCalls) Find(id TaskKey) (_ *Task, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c TaskCalls) Edit(id TaskKey, change func(*Task) error) txn.Future[*Task] {
+	return rkcyimpl.Edit(c.tx, TaskRead(id), (*Task).GetId, change)
 }
 
 // Update calls the step TaskUpdate.
@@ -989,6 +1059,9 @@ func Invoices(tx txn.Tx) InvoiceCalls { return InvoiceCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c InvoiceCalls) AsCaller() InvoiceCalls { return InvoiceCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c InvoiceCalls) Trusted() InvoiceCalls { return InvoiceCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step InvoiceCreate.
 func (c InvoiceCalls) Create(in *Invoice) txn.Future[*Invoice] {
 	return txn.Call(c.tx, InvoiceCreate(in))
@@ -997,6 +1070,17 @@ func (c InvoiceCalls) Create(in *Invoice) txn.Future[*Invoice] {
 // Read calls the step InvoiceRead.
 func (c InvoiceCalls) Read(id string) txn.Future[*Invoice] {
 	return txn.Call(c.tx, InvoiceRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c InvoiceCalls) Find(id string) (_ *Invoice, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c InvoiceCalls) Edit(id string, change func(*Invoice) error) txn.Future[*Invoice] {
+	return rkcyimpl.Edit(c.tx, InvoiceRead(id), (*Invoice).GetId, change)
 }
 
 // Update calls the step InvoiceUpdate.

@@ -61,6 +61,9 @@ func Articles(tx txn.Tx) ArticleCalls { return ArticleCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ArticleCalls) AsCaller() ArticleCalls { return ArticleCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c ArticleCalls) Trusted() ArticleCalls { return ArticleCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step ArticleCreate.
 func (c ArticleCalls) Create(in *Article) txn.Future[*Article] {
 	return txn.Call(c.tx, ArticleCreate(in))
@@ -69,6 +72,17 @@ func (c ArticleCalls) Create(in *Article) txn.Future[*Article] {
 // Read calls the step ArticleRead.
 func (c ArticleCalls) Read(id string) txn.Future[*Article] {
 	return txn.Call(c.tx, ArticleRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c ArticleCalls) Find(id string) (_ *Article, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c ArticleCalls) Edit(id string, change func(*Article) error) txn.Future[*Article] {
+	return rkcyimpl.Edit(c.tx, ArticleRead(id), (*Article).GetId, change)
 }
 
 // Update calls the step ArticleUpdate.
@@ -209,6 +223,9 @@ func Notes(tx txn.Tx) NoteCalls { return NoteCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c NoteCalls) AsCaller() NoteCalls { return NoteCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c NoteCalls) Trusted() NoteCalls { return NoteCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step NoteCreate.
 func (c NoteCalls) Create(in *Note) txn.Future[*Note] {
 	return txn.Call(c.tx, NoteCreate(in))
@@ -217,6 +234,17 @@ func (c NoteCalls) Create(in *Note) txn.Future[*Note] {
 // Read calls the step NoteRead.
 func (c NoteCalls) Read(id string) txn.Future[*Note] {
 	return txn.Call(c.tx, NoteRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c NoteCalls) Find(id string) (_ *Note, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c NoteCalls) Edit(id string, change func(*Note) error) txn.Future[*Note] {
+	return rkcyimpl.Edit(c.tx, NoteRead(id), (*Note).GetId, change)
 }
 
 // Update calls the step NoteUpdate.
@@ -383,6 +411,9 @@ func Members(tx txn.Tx) MemberCalls { return MemberCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c MemberCalls) AsCaller() MemberCalls { return MemberCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c MemberCalls) Trusted() MemberCalls { return MemberCalls{rkcyimpl.Trusted(c.tx)} }
+
 // RequireRole returns an error with errcode.PermissionDenied if the caller is an end user who is not a member
 // of the tenant or, if roles are given, has none of them. It sees the membership as it was before the
 // transaction. The function must return any error.
@@ -398,6 +429,17 @@ func (c MemberCalls) Create(in *Member) txn.Future[*Member] {
 // Read calls the step MemberRead.
 func (c MemberCalls) Read(id MemberKey) txn.Future[*Member] {
 	return txn.Call(c.tx, MemberRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c MemberCalls) Find(id MemberKey) (_ *Member, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c MemberCalls) Edit(id MemberKey, change func(*Member) error) txn.Future[*Member] {
+	return rkcyimpl.Edit(c.tx, MemberRead(id), (*Member).GetId, change)
 }
 
 // Update calls the step MemberUpdate.

@@ -61,6 +61,9 @@ func Accounts(tx txn.Tx) AccountCalls { return AccountCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c AccountCalls) AsCaller() AccountCalls { return AccountCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c AccountCalls) Trusted() AccountCalls { return AccountCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step AccountCreate.
 func (c AccountCalls) Create(in *Account) txn.Future[*Account] {
 	return txn.Call(c.tx, AccountCreate(in))
@@ -69,6 +72,17 @@ func (c AccountCalls) Create(in *Account) txn.Future[*Account] {
 // Read calls the step AccountRead.
 func (c AccountCalls) Read(id string) txn.Future[*Account] {
 	return txn.Call(c.tx, AccountRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c AccountCalls) Find(id string) (_ *Account, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c AccountCalls) Edit(id string, change func(*Account) error) txn.Future[*Account] {
+	return rkcyimpl.Edit(c.tx, AccountRead(id), (*Account).GetId, change)
 }
 
 // Update calls the step AccountUpdate.

@@ -69,6 +69,9 @@ func Accounts(tx txn.Tx) AccountCalls { return AccountCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c AccountCalls) AsCaller() AccountCalls { return AccountCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c AccountCalls) Trusted() AccountCalls { return AccountCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step AccountCreate.
 func (c AccountCalls) Create(in *Account) txn.Future[*Account] {
 	return txn.Call(c.tx, AccountCreate(in))
@@ -77,6 +80,17 @@ func (c AccountCalls) Create(in *Account) txn.Future[*Account] {
 // Read calls the step AccountRead.
 func (c AccountCalls) Read(id string) txn.Future[*Account] {
 	return txn.Call(c.tx, AccountRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c AccountCalls) Find(id string) (_ *Account, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c AccountCalls) Edit(id string, change func(*Account) error) txn.Future[*Account] {
+	return rkcyimpl.Edit(c.tx, AccountRead(id), (*Account).GetId, change)
 }
 
 // Update calls the step AccountUpdate.
@@ -255,6 +269,11 @@ func (c PaymentEventCalls) AsCaller() PaymentEventCalls {
 	return PaymentEventCalls{rkcyimpl.AsCaller(c.tx)}
 }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c PaymentEventCalls) Trusted() PaymentEventCalls {
+	return PaymentEventCalls{rkcyimpl.Trusted(c.tx)}
+}
+
 // Create calls the step PaymentEventCreate.
 func (c PaymentEventCalls) Create(in *PaymentEvent) txn.Future[*PaymentEvent] {
 	return txn.Call(c.tx, PaymentEventCreate(in))
@@ -263,6 +282,17 @@ func (c PaymentEventCalls) Create(in *PaymentEvent) txn.Future[*PaymentEvent] {
 // Read calls the step PaymentEventRead.
 func (c PaymentEventCalls) Read(id string) txn.Future[*PaymentEvent] {
 	return txn.Call(c.tx, PaymentEventRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c PaymentEventCalls) Find(id string) (_ *PaymentEvent, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c PaymentEventCalls) Edit(id string, change func(*PaymentEvent) error) txn.Future[*PaymentEvent] {
+	return rkcyimpl.Edit(c.tx, PaymentEventRead(id), (*PaymentEvent).GetId, change)
 }
 
 // Update calls the step PaymentEventUpdate.
@@ -404,6 +434,9 @@ func Statements(tx txn.Tx) StatementCalls { return StatementCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c StatementCalls) AsCaller() StatementCalls { return StatementCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c StatementCalls) Trusted() StatementCalls { return StatementCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step StatementCreate.
 func (c StatementCalls) Create(in *Statement) txn.Future[*Statement] {
 	return txn.Call(c.tx, StatementCreate(in))
@@ -412,6 +445,17 @@ func (c StatementCalls) Create(in *Statement) txn.Future[*Statement] {
 // Read calls the step StatementRead.
 func (c StatementCalls) Read(id string) txn.Future[*Statement] {
 	return txn.Call(c.tx, StatementRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c StatementCalls) Find(id string) (_ *Statement, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c StatementCalls) Edit(id string, change func(*Statement) error) txn.Future[*Statement] {
+	return rkcyimpl.Edit(c.tx, StatementRead(id), (*Statement).GetId, change)
 }
 
 // Update calls the step StatementUpdate.

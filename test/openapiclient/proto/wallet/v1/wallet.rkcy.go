@@ -64,6 +64,9 @@ func Wallets(tx txn.Tx) WalletCalls { return WalletCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c WalletCalls) AsCaller() WalletCalls { return WalletCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c WalletCalls) Trusted() WalletCalls { return WalletCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step WalletCreate.
 func (c WalletCalls) Create(in *Wallet) txn.Future[*Wallet] {
 	return txn.Call(c.tx, WalletCreate(in))
@@ -72,6 +75,17 @@ func (c WalletCalls) Create(in *Wallet) txn.Future[*Wallet] {
 // Read calls the step WalletRead.
 func (c WalletCalls) Read(id string) txn.Future[*Wallet] {
 	return txn.Call(c.tx, WalletRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c WalletCalls) Find(id string) (_ *Wallet, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c WalletCalls) Edit(id string, change func(*Wallet) error) txn.Future[*Wallet] {
+	return rkcyimpl.Edit(c.tx, WalletRead(id), (*Wallet).GetId, change)
 }
 
 // Update calls the step WalletUpdate.

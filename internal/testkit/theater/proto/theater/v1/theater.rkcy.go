@@ -59,6 +59,9 @@ func Seats(tx txn.Tx) SeatCalls { return SeatCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c SeatCalls) AsCaller() SeatCalls { return SeatCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c SeatCalls) Trusted() SeatCalls { return SeatCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step SeatCreate.
 func (c SeatCalls) Create(in *Seat) txn.Future[*Seat] {
 	return txn.Call(c.tx, SeatCreate(in))
@@ -67,6 +70,17 @@ func (c SeatCalls) Create(in *Seat) txn.Future[*Seat] {
 // Read calls the step SeatRead.
 func (c SeatCalls) Read(id string) txn.Future[*Seat] {
 	return txn.Call(c.tx, SeatRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c SeatCalls) Find(id string) (_ *Seat, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c SeatCalls) Edit(id string, change func(*Seat) error) txn.Future[*Seat] {
+	return rkcyimpl.Edit(c.tx, SeatRead(id), (*Seat).GetId, change)
 }
 
 // Update calls the step SeatUpdate.

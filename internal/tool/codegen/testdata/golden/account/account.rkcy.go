@@ -68,6 +68,9 @@ func Accounts(tx txn.Tx) AccountCalls { return AccountCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c AccountCalls) AsCaller() AccountCalls { return AccountCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c AccountCalls) Trusted() AccountCalls { return AccountCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step AccountCreate.
 func (c AccountCalls) Create(in *Account) txn.Future[*Account] {
 	return txn.Call(c.tx, AccountCreate(in))
@@ -76,6 +79,17 @@ func (c AccountCalls) Create(in *Account) txn.Future[*Account] {
 // Read calls the step AccountRead.
 func (c AccountCalls) Read(id string) txn.Future[*Account] {
 	return txn.Call(c.tx, AccountRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c AccountCalls) Find(id string) (_ *Account, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c AccountCalls) Edit(id string, change func(*Account) error) txn.Future[*Account] {
+	return rkcyimpl.Edit(c.tx, AccountRead(id), (*Account).GetId, change)
 }
 
 // Update calls the step AccountUpdate.
@@ -245,6 +259,9 @@ func Invoices(tx txn.Tx) InvoiceCalls { return InvoiceCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c InvoiceCalls) AsCaller() InvoiceCalls { return InvoiceCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c InvoiceCalls) Trusted() InvoiceCalls { return InvoiceCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step InvoiceCreate.
 func (c InvoiceCalls) Create(in *Invoice) txn.Future[*Invoice] {
 	return txn.Call(c.tx, InvoiceCreate(in))
@@ -253,6 +270,17 @@ func (c InvoiceCalls) Create(in *Invoice) txn.Future[*Invoice] {
 // Read calls the step InvoiceRead.
 func (c InvoiceCalls) Read(id string) txn.Future[*Invoice] {
 	return txn.Call(c.tx, InvoiceRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c InvoiceCalls) Find(id string) (_ *Invoice, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c InvoiceCalls) Edit(id string, change func(*Invoice) error) txn.Future[*Invoice] {
+	return rkcyimpl.Edit(c.tx, InvoiceRead(id), (*Invoice).GetId, change)
 }
 
 // Update calls the step InvoiceUpdate.

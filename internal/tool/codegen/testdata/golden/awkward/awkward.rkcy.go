@@ -57,6 +57,9 @@ func Places(tx txn.Tx) PlaceCalls { return PlaceCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c PlaceCalls) AsCaller() PlaceCalls { return PlaceCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c PlaceCalls) Trusted() PlaceCalls { return PlaceCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step PlaceCreate.
 func (c PlaceCalls) Create(in *Place) txn.Future[*Place] {
 	return txn.Call(c.tx, PlaceCreate(in))
@@ -65,6 +68,17 @@ func (c PlaceCalls) Create(in *Place) txn.Future[*Place] {
 // Read calls the step PlaceRead.
 func (c PlaceCalls) Read(id string) txn.Future[*Place] {
 	return txn.Call(c.tx, PlaceRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c PlaceCalls) Find(id string) (_ *Place, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c PlaceCalls) Edit(id string, change func(*Place) error) txn.Future[*Place] {
+	return rkcyimpl.Edit(c.tx, PlaceRead(id), (*Place).GetId, change)
 }
 
 // Update calls the step PlaceUpdate.

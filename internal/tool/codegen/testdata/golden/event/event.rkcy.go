@@ -65,6 +65,9 @@ func Bills(tx txn.Tx) BillCalls { return BillCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c BillCalls) AsCaller() BillCalls { return BillCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c BillCalls) Trusted() BillCalls { return BillCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step BillCreate.
 func (c BillCalls) Create(in *Bill) txn.Future[*Bill] {
 	return txn.Call(c.tx, BillCreate(in))
@@ -73,6 +76,17 @@ func (c BillCalls) Create(in *Bill) txn.Future[*Bill] {
 // Read calls the step BillRead.
 func (c BillCalls) Read(id string) txn.Future[*Bill] {
 	return txn.Call(c.tx, BillRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c BillCalls) Find(id string) (_ *Bill, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c BillCalls) Edit(id string, change func(*Bill) error) txn.Future[*Bill] {
+	return rkcyimpl.Edit(c.tx, BillRead(id), (*Bill).GetId, change)
 }
 
 // Update calls the step BillUpdate.

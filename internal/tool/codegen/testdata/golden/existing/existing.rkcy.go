@@ -98,6 +98,9 @@ func Orders(tx txn.Tx) OrderCalls { return OrderCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c OrderCalls) AsCaller() OrderCalls { return OrderCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c OrderCalls) Trusted() OrderCalls { return OrderCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step OrderCreate.
 func (c OrderCalls) Create(in *Order) txn.Future[*Order] {
 	return txn.Call(c.tx, OrderCreate(in))
@@ -106,6 +109,17 @@ func (c OrderCalls) Create(in *Order) txn.Future[*Order] {
 // Read calls the step OrderRead.
 func (c OrderCalls) Read(id OrderKey) txn.Future[*Order] {
 	return txn.Call(c.tx, OrderRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c OrderCalls) Find(id OrderKey) (_ *Order, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c OrderCalls) Edit(id OrderKey, change func(*Order) error) txn.Future[*Order] {
+	return rkcyimpl.Edit(c.tx, OrderRead(id), (*Order).GetId, change)
 }
 
 // Update calls the step OrderUpdate.
@@ -277,6 +291,9 @@ func Customers(tx txn.Tx) CustomerCalls { return CustomerCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c CustomerCalls) AsCaller() CustomerCalls { return CustomerCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c CustomerCalls) Trusted() CustomerCalls { return CustomerCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step CustomerCreate.
 func (c CustomerCalls) Create(in *Customer) txn.Future[*Customer] {
 	return txn.Call(c.tx, CustomerCreate(in))
@@ -285,6 +302,17 @@ func (c CustomerCalls) Create(in *Customer) txn.Future[*Customer] {
 // Read calls the step CustomerRead.
 func (c CustomerCalls) Read(id string) txn.Future[*Customer] {
 	return txn.Call(c.tx, CustomerRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c CustomerCalls) Find(id string) (_ *Customer, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c CustomerCalls) Edit(id string, change func(*Customer) error) txn.Future[*Customer] {
+	return rkcyimpl.Edit(c.tx, CustomerRead(id), (*Customer).GetEmail, change)
 }
 
 // Update calls the step CustomerUpdate.
@@ -450,6 +478,9 @@ func Seats(tx txn.Tx) SeatCalls { return SeatCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c SeatCalls) AsCaller() SeatCalls { return SeatCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c SeatCalls) Trusted() SeatCalls { return SeatCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step SeatCreate.
 func (c SeatCalls) Create(in *Seat) txn.Future[*Seat] {
 	return txn.Call(c.tx, SeatCreate(in))
@@ -458,6 +489,17 @@ func (c SeatCalls) Create(in *Seat) txn.Future[*Seat] {
 // Read calls the step SeatRead.
 func (c SeatCalls) Read(id SeatKey) txn.Future[*Seat] {
 	return txn.Call(c.tx, SeatRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c SeatCalls) Find(id SeatKey) (_ *Seat, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c SeatCalls) Edit(id SeatKey, change func(*Seat) error) txn.Future[*Seat] {
+	return rkcyimpl.Edit(c.tx, SeatRead(id), (*Seat).GetId, change)
 }
 
 // Update calls the step SeatUpdate.
@@ -608,6 +650,9 @@ func Prices(tx txn.Tx) PriceCalls { return PriceCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c PriceCalls) AsCaller() PriceCalls { return PriceCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c PriceCalls) Trusted() PriceCalls { return PriceCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step PriceCreate.
 func (c PriceCalls) Create(in *Price) txn.Future[*Price] {
 	return txn.Call(c.tx, PriceCreate(in))
@@ -616,6 +661,17 @@ func (c PriceCalls) Create(in *Price) txn.Future[*Price] {
 // Read calls the step PriceRead.
 func (c PriceCalls) Read(id string) txn.Future[*Price] {
 	return txn.Call(c.tx, PriceRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c PriceCalls) Find(id string) (_ *Price, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c PriceCalls) Edit(id string, change func(*Price) error) txn.Future[*Price] {
+	return rkcyimpl.Edit(c.tx, PriceRead(id), (*Price).GetId, change)
 }
 
 // Update calls the step PriceUpdate.

@@ -68,6 +68,9 @@ func Counters(tx txn.Tx) CounterCalls { return CounterCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c CounterCalls) AsCaller() CounterCalls { return CounterCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c CounterCalls) Trusted() CounterCalls { return CounterCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step CounterCreate.
 func (c CounterCalls) Create(in *Counter) txn.Future[*Counter] {
 	return txn.Call(c.tx, CounterCreate(in))
@@ -76,6 +79,17 @@ func (c CounterCalls) Create(in *Counter) txn.Future[*Counter] {
 // Read calls the step CounterRead.
 func (c CounterCalls) Read(id string) txn.Future[*Counter] {
 	return txn.Call(c.tx, CounterRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c CounterCalls) Find(id string) (_ *Counter, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c CounterCalls) Edit(id string, change func(*Counter) error) txn.Future[*Counter] {
+	return rkcyimpl.Edit(c.tx, CounterRead(id), (*Counter).GetId, change)
 }
 
 // Update calls the step CounterUpdate.

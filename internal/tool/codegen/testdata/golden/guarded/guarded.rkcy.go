@@ -82,6 +82,9 @@ func Heros(tx txn.Tx) HeroCalls { return HeroCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c HeroCalls) AsCaller() HeroCalls { return HeroCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c HeroCalls) Trusted() HeroCalls { return HeroCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step HeroCreate.
 func (c HeroCalls) Create(in *Hero) txn.Future[*Hero] {
 	return txn.Call(c.tx, HeroCreate(in))
@@ -90,6 +93,17 @@ func (c HeroCalls) Create(in *Hero) txn.Future[*Hero] {
 // Read calls the step HeroRead.
 func (c HeroCalls) Read(id string) txn.Future[*Hero] {
 	return txn.Call(c.tx, HeroRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c HeroCalls) Find(id string) (_ *Hero, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c HeroCalls) Edit(id string, change func(*Hero) error) txn.Future[*Hero] {
+	return rkcyimpl.Edit(c.tx, HeroRead(id), (*Hero).GetId, change)
 }
 
 // Update calls the step HeroUpdate.
@@ -156,6 +170,11 @@ func (c HeroCalls) ByName(name string) concern.Range[string, *Hero, struct{}] {
 // ReadByEmail reads the Hero that has the given email. If there is none, the error has errcode.NotFound.
 func (c HeroCalls) ReadByEmail(value string) (*Hero, error) {
 	return rkcyimpl.Lookup(c.tx, "hero_email", value, HeroRead, func(m proto.Message) string { return m.(*Hero).GetEmail() })
+}
+
+// FindByEmail is like ReadByEmail, but does not fail if there is no such instance.
+func (c HeroCalls) FindByEmail(value string) (_ *Hero, found bool, _ error) {
+	return txn.Found(c.ReadByEmail(value))
 }
 
 // HeroHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -335,6 +354,9 @@ func Diaries(tx txn.Tx) DiaryCalls { return DiaryCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c DiaryCalls) AsCaller() DiaryCalls { return DiaryCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c DiaryCalls) Trusted() DiaryCalls { return DiaryCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step DiaryCreate.
 func (c DiaryCalls) Create(in *Diary) txn.Future[*Diary] {
 	return txn.Call(c.tx, DiaryCreate(in))
@@ -343,6 +365,17 @@ func (c DiaryCalls) Create(in *Diary) txn.Future[*Diary] {
 // Read calls the step DiaryRead.
 func (c DiaryCalls) Read(id string) txn.Future[*Diary] {
 	return txn.Call(c.tx, DiaryRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c DiaryCalls) Find(id string) (_ *Diary, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c DiaryCalls) Edit(id string, change func(*Diary) error) txn.Future[*Diary] {
+	return rkcyimpl.Edit(c.tx, DiaryRead(id), (*Diary).GetId, change)
 }
 
 // Update calls the step DiaryUpdate.
@@ -485,6 +518,9 @@ func Ledgers(tx txn.Tx) LedgerCalls { return LedgerCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c LedgerCalls) AsCaller() LedgerCalls { return LedgerCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c LedgerCalls) Trusted() LedgerCalls { return LedgerCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step LedgerCreate.
 func (c LedgerCalls) Create(in *Ledger) txn.Future[*Ledger] {
 	return txn.Call(c.tx, LedgerCreate(in))
@@ -493,6 +529,17 @@ func (c LedgerCalls) Create(in *Ledger) txn.Future[*Ledger] {
 // Read calls the step LedgerRead.
 func (c LedgerCalls) Read(id string) txn.Future[*Ledger] {
 	return txn.Call(c.tx, LedgerRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c LedgerCalls) Find(id string) (_ *Ledger, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c LedgerCalls) Edit(id string, change func(*Ledger) error) txn.Future[*Ledger] {
+	return rkcyimpl.Edit(c.tx, LedgerRead(id), (*Ledger).GetId, change)
 }
 
 // Update calls the step LedgerUpdate.
@@ -634,6 +681,9 @@ func Clubs(tx txn.Tx) ClubCalls { return ClubCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ClubCalls) AsCaller() ClubCalls { return ClubCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c ClubCalls) Trusted() ClubCalls { return ClubCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step ClubCreate.
 func (c ClubCalls) Create(in *Club) txn.Future[*Club] {
 	return txn.Call(c.tx, ClubCreate(in))
@@ -642,6 +692,17 @@ func (c ClubCalls) Create(in *Club) txn.Future[*Club] {
 // Read calls the step ClubRead.
 func (c ClubCalls) Read(id string) txn.Future[*Club] {
 	return txn.Call(c.tx, ClubRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c ClubCalls) Find(id string) (_ *Club, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c ClubCalls) Edit(id string, change func(*Club) error) txn.Future[*Club] {
+	return rkcyimpl.Edit(c.tx, ClubRead(id), (*Club).GetId, change)
 }
 
 // Update calls the step ClubUpdate.
@@ -819,6 +880,9 @@ func Ranks(tx txn.Tx) RankCalls { return RankCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c RankCalls) AsCaller() RankCalls { return RankCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c RankCalls) Trusted() RankCalls { return RankCalls{rkcyimpl.Trusted(c.tx)} }
+
 // RequireRole returns an error with errcode.PermissionDenied if the caller is an end user who is not a member
 // of the tenant or, if roles are given, has none of them. It sees the membership as it was before the
 // transaction. The function must return any error.
@@ -834,6 +898,17 @@ func (c RankCalls) Create(in *Rank) txn.Future[*Rank] {
 // Read calls the step RankRead.
 func (c RankCalls) Read(id RankKey) txn.Future[*Rank] {
 	return txn.Call(c.tx, RankRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c RankCalls) Find(id RankKey) (_ *Rank, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c RankCalls) Edit(id RankKey, change func(*Rank) error) txn.Future[*Rank] {
+	return rkcyimpl.Edit(c.tx, RankRead(id), (*Rank).GetId, change)
 }
 
 // Update calls the step RankUpdate.
@@ -974,6 +1049,9 @@ func Vaults(tx txn.Tx) VaultCalls { return VaultCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c VaultCalls) AsCaller() VaultCalls { return VaultCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c VaultCalls) Trusted() VaultCalls { return VaultCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step VaultCreate.
 func (c VaultCalls) Create(in *Vault) txn.Future[*Vault] {
 	return txn.Call(c.tx, VaultCreate(in))
@@ -982,6 +1060,17 @@ func (c VaultCalls) Create(in *Vault) txn.Future[*Vault] {
 // Read calls the step VaultRead.
 func (c VaultCalls) Read(id string) txn.Future[*Vault] {
 	return txn.Call(c.tx, VaultRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c VaultCalls) Find(id string) (_ *Vault, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c VaultCalls) Edit(id string, change func(*Vault) error) txn.Future[*Vault] {
+	return rkcyimpl.Edit(c.tx, VaultRead(id), (*Vault).GetId, change)
 }
 
 // Update calls the step VaultUpdate.

@@ -94,6 +94,9 @@ func Shipments(tx txn.Tx) ShipmentCalls { return ShipmentCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ShipmentCalls) AsCaller() ShipmentCalls { return ShipmentCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c ShipmentCalls) Trusted() ShipmentCalls { return ShipmentCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step ShipmentCreate.
 func (c ShipmentCalls) Create(in *Shipment) txn.Future[*Shipment] {
 	return txn.Call(c.tx, ShipmentCreate(in))
@@ -102,6 +105,17 @@ func (c ShipmentCalls) Create(in *Shipment) txn.Future[*Shipment] {
 // Read calls the step ShipmentRead.
 func (c ShipmentCalls) Read(id ShipmentKey) txn.Future[*Shipment] {
 	return txn.Call(c.tx, ShipmentRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c ShipmentCalls) Find(id ShipmentKey) (_ *Shipment, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c ShipmentCalls) Edit(id ShipmentKey, change func(*Shipment) error) txn.Future[*Shipment] {
+	return rkcyimpl.Edit(c.tx, ShipmentRead(id), (*Shipment).GetId, change)
 }
 
 // Update calls the step ShipmentUpdate.
@@ -291,6 +305,9 @@ func Tickets(tx txn.Tx) TicketCalls { return TicketCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c TicketCalls) AsCaller() TicketCalls { return TicketCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c TicketCalls) Trusted() TicketCalls { return TicketCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step TicketCreate.
 func (c TicketCalls) Create(in *Ticket) txn.Future[*Ticket] {
 	return txn.Call(c.tx, TicketCreate(in))
@@ -299,6 +316,17 @@ func (c TicketCalls) Create(in *Ticket) txn.Future[*Ticket] {
 // Read calls the step TicketRead.
 func (c TicketCalls) Read(id string) txn.Future[*Ticket] {
 	return txn.Call(c.tx, TicketRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c TicketCalls) Find(id string) (_ *Ticket, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c TicketCalls) Edit(id string, change func(*Ticket) error) txn.Future[*Ticket] {
+	return rkcyimpl.Edit(c.tx, TicketRead(id), (*Ticket).GetId, change)
 }
 
 // Update calls the step TicketUpdate.

@@ -57,6 +57,9 @@ func Everythings(tx txn.Tx) EverythingCalls { return EverythingCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c EverythingCalls) AsCaller() EverythingCalls { return EverythingCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c EverythingCalls) Trusted() EverythingCalls { return EverythingCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step EverythingCreate.
 func (c EverythingCalls) Create(in *Everything) txn.Future[*Everything] {
 	return txn.Call(c.tx, EverythingCreate(in))
@@ -65,6 +68,17 @@ func (c EverythingCalls) Create(in *Everything) txn.Future[*Everything] {
 // Read calls the step EverythingRead.
 func (c EverythingCalls) Read(id string) txn.Future[*Everything] {
 	return txn.Call(c.tx, EverythingRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c EverythingCalls) Find(id string) (_ *Everything, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c EverythingCalls) Edit(id string, change func(*Everything) error) txn.Future[*Everything] {
+	return rkcyimpl.Edit(c.tx, EverythingRead(id), (*Everything).GetId, change)
 }
 
 // Update calls the step EverythingUpdate.
@@ -232,6 +246,9 @@ func Indexeds(tx txn.Tx) IndexedCalls { return IndexedCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c IndexedCalls) AsCaller() IndexedCalls { return IndexedCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c IndexedCalls) Trusted() IndexedCalls { return IndexedCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step IndexedCreate.
 func (c IndexedCalls) Create(in *Indexed) txn.Future[*Indexed] {
 	return txn.Call(c.tx, IndexedCreate(in))
@@ -240,6 +257,17 @@ func (c IndexedCalls) Create(in *Indexed) txn.Future[*Indexed] {
 // Read calls the step IndexedRead.
 func (c IndexedCalls) Read(id string) txn.Future[*Indexed] {
 	return txn.Call(c.tx, IndexedRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c IndexedCalls) Find(id string) (_ *Indexed, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c IndexedCalls) Edit(id string, change func(*Indexed) error) txn.Future[*Indexed] {
+	return rkcyimpl.Edit(c.tx, IndexedRead(id), (*Indexed).GetId, change)
 }
 
 // Update calls the step IndexedUpdate.

@@ -57,6 +57,9 @@ func Trees(tx txn.Tx) TreeCalls { return TreeCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c TreeCalls) AsCaller() TreeCalls { return TreeCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c TreeCalls) Trusted() TreeCalls { return TreeCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step TreeCreate.
 func (c TreeCalls) Create(in *Tree) txn.Future[*Tree] {
 	return txn.Call(c.tx, TreeCreate(in))
@@ -65,6 +68,17 @@ func (c TreeCalls) Create(in *Tree) txn.Future[*Tree] {
 // Read calls the step TreeRead.
 func (c TreeCalls) Read(id string) txn.Future[*Tree] {
 	return txn.Call(c.tx, TreeRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c TreeCalls) Find(id string) (_ *Tree, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c TreeCalls) Edit(id string, change func(*Tree) error) txn.Future[*Tree] {
+	return rkcyimpl.Edit(c.tx, TreeRead(id), (*Tree).GetId, change)
 }
 
 // Update calls the step TreeUpdate.

@@ -55,6 +55,9 @@ func Violins(tx txn.Tx) ViolinCalls { return ViolinCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ViolinCalls) AsCaller() ViolinCalls { return ViolinCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c ViolinCalls) Trusted() ViolinCalls { return ViolinCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step ViolinCreate.
 func (c ViolinCalls) Create(in *Violin) txn.Future[*Violin] {
 	return txn.Call(c.tx, ViolinCreate(in))
@@ -63,6 +66,17 @@ func (c ViolinCalls) Create(in *Violin) txn.Future[*Violin] {
 // Read calls the step ViolinRead.
 func (c ViolinCalls) Read(id string) txn.Future[*Violin] {
 	return txn.Call(c.tx, ViolinRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c ViolinCalls) Find(id string) (_ *Violin, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c ViolinCalls) Edit(id string, change func(*Violin) error) txn.Future[*Violin] {
+	return rkcyimpl.Edit(c.tx, ViolinRead(id), (*Violin).GetString, change)
 }
 
 // Update calls the step ViolinUpdate.
@@ -105,6 +119,11 @@ func (c ViolinCalls) ByDescriptor(parentKey string) concern.Range[string, *Violi
 // ReadByReset reads the Violin that has the given reset. If there is none, the error has errcode.NotFound.
 func (c ViolinCalls) ReadByReset(value string) (*Violin, error) {
 	return rkcyimpl.Lookup(c.tx, "violin_reset", value, ViolinRead, func(m proto.Message) string { return m.(*Violin).GetReset() })
+}
+
+// FindByReset is like ReadByReset, but does not fail if there is no such instance.
+func (c ViolinCalls) FindByReset(value string) (_ *Violin, found bool, _ error) {
+	return txn.Found(c.ReadByReset(value))
 }
 
 // ViolinHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:

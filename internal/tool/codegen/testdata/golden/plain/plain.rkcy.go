@@ -78,6 +78,9 @@ func Wallets(tx txn.Tx) WalletCalls { return WalletCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c WalletCalls) AsCaller() WalletCalls { return WalletCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c WalletCalls) Trusted() WalletCalls { return WalletCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step WalletCreate.
 func (c WalletCalls) Create(in *Wallet) txn.Future[*Wallet] {
 	return txn.Call(c.tx, WalletCreate(in))
@@ -86,6 +89,17 @@ func (c WalletCalls) Create(in *Wallet) txn.Future[*Wallet] {
 // Read calls the step WalletRead.
 func (c WalletCalls) Read(id string) txn.Future[*Wallet] {
 	return txn.Call(c.tx, WalletRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c WalletCalls) Find(id string) (_ *Wallet, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c WalletCalls) Edit(id string, change func(*Wallet) error) txn.Future[*Wallet] {
+	return rkcyimpl.Edit(c.tx, WalletRead(id), (*Wallet).GetWalletId, change)
 }
 
 // Update calls the step WalletUpdate.
@@ -286,6 +300,11 @@ func (c HTTPLog2EntryCalls) AsCaller() HTTPLog2EntryCalls {
 	return HTTPLog2EntryCalls{rkcyimpl.AsCaller(c.tx)}
 }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c HTTPLog2EntryCalls) Trusted() HTTPLog2EntryCalls {
+	return HTTPLog2EntryCalls{rkcyimpl.Trusted(c.tx)}
+}
+
 // Create calls the step HTTPLog2EntryCreate.
 func (c HTTPLog2EntryCalls) Create(in *HTTPLog2Entry) txn.Future[*HTTPLog2Entry] {
 	return txn.Call(c.tx, HTTPLog2EntryCreate(in))
@@ -294,6 +313,17 @@ func (c HTTPLog2EntryCalls) Create(in *HTTPLog2Entry) txn.Future[*HTTPLog2Entry]
 // Read calls the step HTTPLog2EntryRead.
 func (c HTTPLog2EntryCalls) Read(id string) txn.Future[*HTTPLog2Entry] {
 	return txn.Call(c.tx, HTTPLog2EntryRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c HTTPLog2EntryCalls) Find(id string) (_ *HTTPLog2Entry, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c HTTPLog2EntryCalls) Edit(id string, change func(*HTTPLog2Entry) error) txn.Future[*HTTPLog2Entry] {
+	return rkcyimpl.Edit(c.tx, HTTPLog2EntryRead(id), (*HTTPLog2Entry).GetId, change)
 }
 
 // Update calls the step HTTPLog2EntryUpdate.

@@ -72,6 +72,9 @@ func Shelfs(tx txn.Tx) ShelfCalls { return ShelfCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ShelfCalls) AsCaller() ShelfCalls { return ShelfCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c ShelfCalls) Trusted() ShelfCalls { return ShelfCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step ShelfCreate.
 func (c ShelfCalls) Create(in *Shelf) txn.Future[*Shelf] {
 	return txn.Call(c.tx, ShelfCreate(in))
@@ -80,6 +83,17 @@ func (c ShelfCalls) Create(in *Shelf) txn.Future[*Shelf] {
 // Read calls the step ShelfRead.
 func (c ShelfCalls) Read(id string) txn.Future[*Shelf] {
 	return txn.Call(c.tx, ShelfRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c ShelfCalls) Find(id string) (_ *Shelf, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c ShelfCalls) Edit(id string, change func(*Shelf) error) txn.Future[*Shelf] {
+	return rkcyimpl.Edit(c.tx, ShelfRead(id), (*Shelf).GetId, change)
 }
 
 // Update calls the step ShelfUpdate.

@@ -60,6 +60,9 @@ func Realms(tx txn.Tx) RealmCalls { return RealmCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c RealmCalls) AsCaller() RealmCalls { return RealmCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c RealmCalls) Trusted() RealmCalls { return RealmCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step RealmCreate.
 func (c RealmCalls) Create(in *Realm) txn.Future[*Realm] {
 	return txn.Call(c.tx, RealmCreate(in))
@@ -68,6 +71,17 @@ func (c RealmCalls) Create(in *Realm) txn.Future[*Realm] {
 // Read calls the step RealmRead.
 func (c RealmCalls) Read(id string) txn.Future[*Realm] {
 	return txn.Call(c.tx, RealmRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c RealmCalls) Find(id string) (_ *Realm, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c RealmCalls) Edit(id string, change func(*Realm) error) txn.Future[*Realm] {
+	return rkcyimpl.Edit(c.tx, RealmRead(id), (*Realm).GetId, change)
 }
 
 // Update calls the step RealmUpdate.
@@ -232,6 +246,9 @@ func Purses(tx txn.Tx) PurseCalls { return PurseCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c PurseCalls) AsCaller() PurseCalls { return PurseCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c PurseCalls) Trusted() PurseCalls { return PurseCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step PurseCreate.
 func (c PurseCalls) Create(in *Purse) txn.Future[*Purse] {
 	return txn.Call(c.tx, PurseCreate(in))
@@ -240,6 +257,17 @@ func (c PurseCalls) Create(in *Purse) txn.Future[*Purse] {
 // Read calls the step PurseRead.
 func (c PurseCalls) Read(id PurseKey) txn.Future[*Purse] {
 	return txn.Call(c.tx, PurseRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c PurseCalls) Find(id PurseKey) (_ *Purse, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c PurseCalls) Edit(id PurseKey, change func(*Purse) error) txn.Future[*Purse] {
+	return rkcyimpl.Edit(c.tx, PurseRead(id), (*Purse).GetId, change)
 }
 
 // Update calls the step PurseUpdate.
@@ -311,6 +339,11 @@ func (c PurseCalls) ReadByEmail(value string) (*Purse, error) {
 	return rkcyimpl.Lookup(c.tx, "purse_email", value, func(key string) txn.TypedStep[*Purse] {
 		return rkcyimpl.NewStep(PurseConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Purse { return new(Purse) })
 	}, func(m proto.Message) string { return m.(*Purse).GetEmail() })
+}
+
+// FindByEmail is like ReadByEmail, but does not fail if there is no such instance.
+func (c PurseCalls) FindByEmail(value string) (_ *Purse, found bool, _ error) {
+	return txn.Found(c.ReadByEmail(value))
 }
 
 // PurseHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -471,6 +504,9 @@ func Guilds(tx txn.Tx) GuildCalls { return GuildCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c GuildCalls) AsCaller() GuildCalls { return GuildCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c GuildCalls) Trusted() GuildCalls { return GuildCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step GuildCreate.
 func (c GuildCalls) Create(in *Guild) txn.Future[*Guild] {
 	return txn.Call(c.tx, GuildCreate(in))
@@ -479,6 +515,17 @@ func (c GuildCalls) Create(in *Guild) txn.Future[*Guild] {
 // Read calls the step GuildRead.
 func (c GuildCalls) Read(id GuildKey) txn.Future[*Guild] {
 	return txn.Call(c.tx, GuildRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c GuildCalls) Find(id GuildKey) (_ *Guild, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c GuildCalls) Edit(id GuildKey, change func(*Guild) error) txn.Future[*Guild] {
+	return rkcyimpl.Edit(c.tx, GuildRead(id), (*Guild).GetId, change)
 }
 
 // Update calls the step GuildUpdate.

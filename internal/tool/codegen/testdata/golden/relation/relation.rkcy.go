@@ -55,6 +55,9 @@ func Companies(tx txn.Tx) CompanyCalls { return CompanyCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c CompanyCalls) AsCaller() CompanyCalls { return CompanyCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c CompanyCalls) Trusted() CompanyCalls { return CompanyCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step CompanyCreate.
 func (c CompanyCalls) Create(in *Company) txn.Future[*Company] {
 	return txn.Call(c.tx, CompanyCreate(in))
@@ -63,6 +66,17 @@ func (c CompanyCalls) Create(in *Company) txn.Future[*Company] {
 // Read calls the step CompanyRead.
 func (c CompanyCalls) Read(id string) txn.Future[*Company] {
 	return txn.Call(c.tx, CompanyRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c CompanyCalls) Find(id string) (_ *Company, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c CompanyCalls) Edit(id string, change func(*Company) error) txn.Future[*Company] {
+	return rkcyimpl.Edit(c.tx, CompanyRead(id), (*Company).GetId, change)
 }
 
 // Update calls the step CompanyUpdate.
@@ -100,9 +114,19 @@ func (c CompanyCalls) ReadByName(value string) (*Company, error) {
 	return rkcyimpl.Lookup(c.tx, "firm_name", value, CompanyRead, func(m proto.Message) string { return m.(*Company).GetName() })
 }
 
+// FindByName is like ReadByName, but does not fail if there is no such instance.
+func (c CompanyCalls) FindByName(value string) (_ *Company, found bool, _ error) {
+	return txn.Found(c.ReadByName(value))
+}
+
 // ReadByTaxNumber reads the Company that has the given tax_number. If there is none, the error has errcode.NotFound.
 func (c CompanyCalls) ReadByTaxNumber(value string) (*Company, error) {
 	return rkcyimpl.Lookup(c.tx, "firm_tax_number", value, CompanyRead, func(m proto.Message) string { return m.(*Company).GetTaxNumber() })
+}
+
+// FindByTaxNumber is like ReadByTaxNumber, but does not fail if there is no such instance.
+func (c CompanyCalls) FindByTaxNumber(value string) (_ *Company, found bool, _ error) {
+	return txn.Found(c.ReadByTaxNumber(value))
 }
 
 // CompanyHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -225,6 +249,9 @@ func Employees(tx txn.Tx) EmployeeCalls { return EmployeeCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c EmployeeCalls) AsCaller() EmployeeCalls { return EmployeeCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c EmployeeCalls) Trusted() EmployeeCalls { return EmployeeCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step EmployeeCreate.
 func (c EmployeeCalls) Create(in *Employee) txn.Future[*Employee] {
 	return txn.Call(c.tx, EmployeeCreate(in))
@@ -233,6 +260,17 @@ func (c EmployeeCalls) Create(in *Employee) txn.Future[*Employee] {
 // Read calls the step EmployeeRead.
 func (c EmployeeCalls) Read(id string) txn.Future[*Employee] {
 	return txn.Call(c.tx, EmployeeRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c EmployeeCalls) Find(id string) (_ *Employee, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c EmployeeCalls) Edit(id string, change func(*Employee) error) txn.Future[*Employee] {
+	return rkcyimpl.Edit(c.tx, EmployeeRead(id), (*Employee).GetId, change)
 }
 
 // Update calls the step EmployeeUpdate.
@@ -400,6 +438,9 @@ func Subsidiaries(tx txn.Tx) SubsidiaryCalls { return SubsidiaryCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c SubsidiaryCalls) AsCaller() SubsidiaryCalls { return SubsidiaryCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c SubsidiaryCalls) Trusted() SubsidiaryCalls { return SubsidiaryCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step SubsidiaryCreate.
 func (c SubsidiaryCalls) Create(in *Subsidiary) txn.Future[*Subsidiary] {
 	return txn.Call(c.tx, SubsidiaryCreate(in))
@@ -408,6 +449,17 @@ func (c SubsidiaryCalls) Create(in *Subsidiary) txn.Future[*Subsidiary] {
 // Read calls the step SubsidiaryRead.
 func (c SubsidiaryCalls) Read(id string) txn.Future[*Subsidiary] {
 	return txn.Call(c.tx, SubsidiaryRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c SubsidiaryCalls) Find(id string) (_ *Subsidiary, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c SubsidiaryCalls) Edit(id string, change func(*Subsidiary) error) txn.Future[*Subsidiary] {
+	return rkcyimpl.Edit(c.tx, SubsidiaryRead(id), (*Subsidiary).GetId, change)
 }
 
 // Update calls the step SubsidiaryUpdate.

@@ -55,6 +55,9 @@ func Users(tx txn.Tx) UserCalls { return UserCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c UserCalls) AsCaller() UserCalls { return UserCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c UserCalls) Trusted() UserCalls { return UserCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step UserCreate.
 func (c UserCalls) Create(in *User) txn.Future[*User] {
 	return txn.Call(c.tx, UserCreate(in))
@@ -63,6 +66,17 @@ func (c UserCalls) Create(in *User) txn.Future[*User] {
 // Read calls the step UserRead.
 func (c UserCalls) Read(id string) txn.Future[*User] {
 	return txn.Call(c.tx, UserRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c UserCalls) Find(id string) (_ *User, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c UserCalls) Edit(id string, change func(*User) error) txn.Future[*User] {
+	return rkcyimpl.Edit(c.tx, UserRead(id), (*User).GetOrder, change)
 }
 
 // Update calls the step UserUpdate.
@@ -201,6 +215,9 @@ func Things(tx txn.Tx) ThingCalls { return ThingCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ThingCalls) AsCaller() ThingCalls { return ThingCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c ThingCalls) Trusted() ThingCalls { return ThingCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step ThingCreate.
 func (c ThingCalls) Create(in *Thing) txn.Future[*Thing] {
 	return txn.Call(c.tx, ThingCreate(in))
@@ -209,6 +226,17 @@ func (c ThingCalls) Create(in *Thing) txn.Future[*Thing] {
 // Read calls the step ThingRead.
 func (c ThingCalls) Read(id string) txn.Future[*Thing] {
 	return txn.Call(c.tx, ThingRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c ThingCalls) Find(id string) (_ *Thing, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c ThingCalls) Edit(id string, change func(*Thing) error) txn.Future[*Thing] {
+	return rkcyimpl.Edit(c.tx, ThingRead(id), (*Thing).GetId, change)
 }
 
 // Update calls the step ThingUpdate.

@@ -97,6 +97,9 @@ func Stocks(tx txn.Tx) StockCalls { return StockCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c StockCalls) AsCaller() StockCalls { return StockCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c StockCalls) Trusted() StockCalls { return StockCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step StockCreate.
 func (c StockCalls) Create(in *Stock) txn.Future[*Stock] {
 	return txn.Call(c.tx, StockCreate(in))
@@ -105,6 +108,17 @@ func (c StockCalls) Create(in *Stock) txn.Future[*Stock] {
 // Read calls the step StockRead.
 func (c StockCalls) Read(id string) txn.Future[*Stock] {
 	return txn.Call(c.tx, StockRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c StockCalls) Find(id string) (_ *Stock, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c StockCalls) Edit(id string, change func(*Stock) error) txn.Future[*Stock] {
+	return rkcyimpl.Edit(c.tx, StockRead(id), (*Stock).GetId, change)
 }
 
 // Update calls the step StockUpdate.

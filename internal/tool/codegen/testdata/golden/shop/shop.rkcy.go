@@ -90,6 +90,9 @@ func Stocks(tx txn.Tx) StockCalls { return StockCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c StockCalls) AsCaller() StockCalls { return StockCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c StockCalls) Trusted() StockCalls { return StockCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step StockCreate.
 func (c StockCalls) Create(in *Stock) txn.Future[*Stock] {
 	return txn.Call(c.tx, StockCreate(in))
@@ -98,6 +101,17 @@ func (c StockCalls) Create(in *Stock) txn.Future[*Stock] {
 // Read calls the step StockRead.
 func (c StockCalls) Read(id StockKey) txn.Future[*Stock] {
 	return txn.Call(c.tx, StockRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c StockCalls) Find(id StockKey) (_ *Stock, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c StockCalls) Edit(id StockKey, change func(*Stock) error) txn.Future[*Stock] {
+	return rkcyimpl.Edit(c.tx, StockRead(id), (*Stock).GetId, change)
 }
 
 // Update calls the step StockUpdate.
@@ -294,6 +308,9 @@ func Wallets(tx txn.Tx) WalletCalls { return WalletCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c WalletCalls) AsCaller() WalletCalls { return WalletCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c WalletCalls) Trusted() WalletCalls { return WalletCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step WalletCreate.
 func (c WalletCalls) Create(in *Wallet) txn.Future[*Wallet] {
 	return txn.Call(c.tx, WalletCreate(in))
@@ -302,6 +319,17 @@ func (c WalletCalls) Create(in *Wallet) txn.Future[*Wallet] {
 // Read calls the step WalletRead.
 func (c WalletCalls) Read(id WalletKey) txn.Future[*Wallet] {
 	return txn.Call(c.tx, WalletRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c WalletCalls) Find(id WalletKey) (_ *Wallet, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c WalletCalls) Edit(id WalletKey, change func(*Wallet) error) txn.Future[*Wallet] {
+	return rkcyimpl.Edit(c.tx, WalletRead(id), (*Wallet).GetId, change)
 }
 
 // Update calls the step WalletUpdate.

@@ -61,6 +61,9 @@ func Events(tx txn.Tx) EventCalls { return EventCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c EventCalls) AsCaller() EventCalls { return EventCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c EventCalls) Trusted() EventCalls { return EventCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step EventCreate.
 func (c EventCalls) Create(in *Event) txn.Future[*Event] {
 	return txn.Call(c.tx, EventCreate(in))
@@ -69,6 +72,17 @@ func (c EventCalls) Create(in *Event) txn.Future[*Event] {
 // Read calls the step EventRead.
 func (c EventCalls) Read(id string) txn.Future[*Event] {
 	return txn.Call(c.tx, EventRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c EventCalls) Find(id string) (_ *Event, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c EventCalls) Edit(id string, change func(*Event) error) txn.Future[*Event] {
+	return rkcyimpl.Edit(c.tx, EventRead(id), (*Event).GetId, change)
 }
 
 // Update calls the step EventUpdate.
@@ -211,6 +225,9 @@ func Sections(tx txn.Tx) SectionCalls { return SectionCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c SectionCalls) AsCaller() SectionCalls { return SectionCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c SectionCalls) Trusted() SectionCalls { return SectionCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step SectionCreate.
 func (c SectionCalls) Create(in *Section) txn.Future[*Section] {
 	return txn.Call(c.tx, SectionCreate(in))
@@ -219,6 +236,17 @@ func (c SectionCalls) Create(in *Section) txn.Future[*Section] {
 // Read calls the step SectionRead.
 func (c SectionCalls) Read(id string) txn.Future[*Section] {
 	return txn.Call(c.tx, SectionRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c SectionCalls) Find(id string) (_ *Section, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c SectionCalls) Edit(id string, change func(*Section) error) txn.Future[*Section] {
+	return rkcyimpl.Edit(c.tx, SectionRead(id), (*Section).GetId, change)
 }
 
 // Update calls the step SectionUpdate.
@@ -409,6 +437,9 @@ func Rows(tx txn.Tx) RowCalls { return RowCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c RowCalls) AsCaller() RowCalls { return RowCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c RowCalls) Trusted() RowCalls { return RowCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step RowCreate.
 func (c RowCalls) Create(in *Row) txn.Future[*Row] {
 	return txn.Call(c.tx, RowCreate(in))
@@ -417,6 +448,17 @@ func (c RowCalls) Create(in *Row) txn.Future[*Row] {
 // Read calls the step RowRead.
 func (c RowCalls) Read(id string) txn.Future[*Row] {
 	return txn.Call(c.tx, RowRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c RowCalls) Find(id string) (_ *Row, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c RowCalls) Edit(id string, change func(*Row) error) txn.Future[*Row] {
+	return rkcyimpl.Edit(c.tx, RowRead(id), (*Row).GetId, change)
 }
 
 // Update calls the step RowUpdate.
@@ -604,6 +646,9 @@ func Seats(tx txn.Tx) SeatCalls { return SeatCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c SeatCalls) AsCaller() SeatCalls { return SeatCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c SeatCalls) Trusted() SeatCalls { return SeatCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step SeatCreate.
 func (c SeatCalls) Create(in *Seat) txn.Future[*Seat] {
 	return txn.Call(c.tx, SeatCreate(in))
@@ -612,6 +657,17 @@ func (c SeatCalls) Create(in *Seat) txn.Future[*Seat] {
 // Read calls the step SeatRead.
 func (c SeatCalls) Read(id string) txn.Future[*Seat] {
 	return txn.Call(c.tx, SeatRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c SeatCalls) Find(id string) (_ *Seat, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c SeatCalls) Edit(id string, change func(*Seat) error) txn.Future[*Seat] {
+	return rkcyimpl.Edit(c.tx, SeatRead(id), (*Seat).GetId, change)
 }
 
 // Update calls the step SeatUpdate.
@@ -770,6 +826,9 @@ func Orders(tx txn.Tx) OrderCalls { return OrderCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c OrderCalls) AsCaller() OrderCalls { return OrderCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c OrderCalls) Trusted() OrderCalls { return OrderCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step OrderCreate.
 func (c OrderCalls) Create(in *Order) txn.Future[*Order] {
 	return txn.Call(c.tx, OrderCreate(in))
@@ -778,6 +837,17 @@ func (c OrderCalls) Create(in *Order) txn.Future[*Order] {
 // Read calls the step OrderRead.
 func (c OrderCalls) Read(id string) txn.Future[*Order] {
 	return txn.Call(c.tx, OrderRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c OrderCalls) Find(id string) (_ *Order, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c OrderCalls) Edit(id string, change func(*Order) error) txn.Future[*Order] {
+	return rkcyimpl.Edit(c.tx, OrderRead(id), (*Order).GetId, change)
 }
 
 // Update calls the step OrderUpdate.
@@ -1010,6 +1080,9 @@ func Waiters(tx txn.Tx) WaiterCalls { return WaiterCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c WaiterCalls) AsCaller() WaiterCalls { return WaiterCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c WaiterCalls) Trusted() WaiterCalls { return WaiterCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step WaiterCreate.
 func (c WaiterCalls) Create(in *Waiter) txn.Future[*Waiter] {
 	return txn.Call(c.tx, WaiterCreate(in))
@@ -1018,6 +1091,17 @@ func (c WaiterCalls) Create(in *Waiter) txn.Future[*Waiter] {
 // Read calls the step WaiterRead.
 func (c WaiterCalls) Read(id string) txn.Future[*Waiter] {
 	return txn.Call(c.tx, WaiterRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c WaiterCalls) Find(id string) (_ *Waiter, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c WaiterCalls) Edit(id string, change func(*Waiter) error) txn.Future[*Waiter] {
+	return rkcyimpl.Edit(c.tx, WaiterRead(id), (*Waiter).GetId, change)
 }
 
 // Update calls the step WaiterUpdate.
@@ -1173,6 +1257,9 @@ func Tickets(tx txn.Tx) TicketCalls { return TicketCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c TicketCalls) AsCaller() TicketCalls { return TicketCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c TicketCalls) Trusted() TicketCalls { return TicketCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step TicketCreate.
 func (c TicketCalls) Create(in *Ticket) txn.Future[*Ticket] {
 	return txn.Call(c.tx, TicketCreate(in))
@@ -1181,6 +1268,17 @@ func (c TicketCalls) Create(in *Ticket) txn.Future[*Ticket] {
 // Read calls the step TicketRead.
 func (c TicketCalls) Read(id string) txn.Future[*Ticket] {
 	return txn.Call(c.tx, TicketRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c TicketCalls) Find(id string) (_ *Ticket, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c TicketCalls) Edit(id string, change func(*Ticket) error) txn.Future[*Ticket] {
+	return rkcyimpl.Edit(c.tx, TicketRead(id), (*Ticket).GetId, change)
 }
 
 // Update calls the step TicketUpdate.

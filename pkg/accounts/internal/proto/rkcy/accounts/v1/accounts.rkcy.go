@@ -66,6 +66,9 @@ func (c UserAccountCalls) AsCaller() UserAccountCalls {
 	return UserAccountCalls{rkcyimpl.AsCaller(c.tx)}
 }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c UserAccountCalls) Trusted() UserAccountCalls { return UserAccountCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step UserAccountCreate.
 func (c UserAccountCalls) Create(in *UserAccount) txn.Future[*UserAccount] {
 	return txn.Call(c.tx, UserAccountCreate(in))
@@ -74,6 +77,17 @@ func (c UserAccountCalls) Create(in *UserAccount) txn.Future[*UserAccount] {
 // Read calls the step UserAccountRead.
 func (c UserAccountCalls) Read(id string) txn.Future[*UserAccount] {
 	return txn.Call(c.tx, UserAccountRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c UserAccountCalls) Find(id string) (_ *UserAccount, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c UserAccountCalls) Edit(id string, change func(*UserAccount) error) txn.Future[*UserAccount] {
+	return rkcyimpl.Edit(c.tx, UserAccountRead(id), (*UserAccount).GetId, change)
 }
 
 // Update calls the step UserAccountUpdate.
@@ -111,9 +125,19 @@ func (c UserAccountCalls) ReadByEmail(value string) (*UserAccount, error) {
 	return rkcyimpl.Lookup(c.tx, "user_account_email", concern.Normalize(value), UserAccountRead, func(m proto.Message) string { return concern.Normalize(m.(*UserAccount).GetEmail()) })
 }
 
+// FindByEmail is like ReadByEmail, but does not fail if there is no such instance.
+func (c UserAccountCalls) FindByEmail(value string) (_ *UserAccount, found bool, _ error) {
+	return txn.Found(c.ReadByEmail(value))
+}
+
 // ReadByName reads the UserAccount that has the given name. If there is none, the error has errcode.NotFound.
 func (c UserAccountCalls) ReadByName(value string) (*UserAccount, error) {
 	return rkcyimpl.Lookup(c.tx, "user_account_name", concern.Normalize(value), UserAccountRead, func(m proto.Message) string { return concern.Normalize(m.(*UserAccount).GetName()) })
+}
+
+// FindByName is like ReadByName, but does not fail if there is no such instance.
+func (c UserAccountCalls) FindByName(value string) (_ *UserAccount, found bool, _ error) {
+	return txn.Found(c.ReadByName(value))
 }
 
 // UserAccountHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -244,6 +268,11 @@ func (c RevocationPageCalls) AsCaller() RevocationPageCalls {
 	return RevocationPageCalls{rkcyimpl.AsCaller(c.tx)}
 }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c RevocationPageCalls) Trusted() RevocationPageCalls {
+	return RevocationPageCalls{rkcyimpl.Trusted(c.tx)}
+}
+
 // Create calls the step RevocationPageCreate.
 func (c RevocationPageCalls) Create(in *RevocationPage) txn.Future[*RevocationPage] {
 	return txn.Call(c.tx, RevocationPageCreate(in))
@@ -252,6 +281,17 @@ func (c RevocationPageCalls) Create(in *RevocationPage) txn.Future[*RevocationPa
 // Read calls the step RevocationPageRead.
 func (c RevocationPageCalls) Read(id string) txn.Future[*RevocationPage] {
 	return txn.Call(c.tx, RevocationPageRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c RevocationPageCalls) Find(id string) (_ *RevocationPage, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c RevocationPageCalls) Edit(id string, change func(*RevocationPage) error) txn.Future[*RevocationPage] {
+	return rkcyimpl.Edit(c.tx, RevocationPageRead(id), (*RevocationPage).GetId, change)
 }
 
 // Update calls the step RevocationPageUpdate.

@@ -1,0 +1,186 @@
+package datamodel
+
+import (
+	"cmp"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// The write rule: an end user's transaction cannot change what belongs to someone else, unless the call is marked as
+// trusted. See docs/design/write-rule.md.
+
+// verdict is the answer of the write rule. The zero verdict lets the call proceed.
+type verdict struct {
+	// needs is the step that reads the caller's role, if the answer depends on it.
+	needs *rkcyv1.Step
+	// refusal aborts the transaction. A function that could handle it would go on without the change, and might commit
+	// one side of a transfer.
+	refusal *txn.Error
+}
+
+func (d verdict) stops() bool { return d.needs != nil || d.refusal != nil }
+
+// apply discards the effect of a call that the verdict stops, and returns the result for Execute.
+func (d verdict) apply(call *modelapi.Call, out *modelapi.Effect) (abort *txn.Error) {
+	call.Instance.Decoded = nil // a handler may have modified it
+	*out = modelapi.Effect{Needs: d.needs}
+	return d.refusal
+}
+
+// isGuarded reports whether the write rule applies to the calls that v makes now.
+func isGuarded(v *rkcyv1.Visit) bool { return v.GetTxn().GetGuarded() && !txnstate.Undoing(v) }
+
+// guards reports whether the write rule applies to a step that changes an instance of the Concern, or its timers.
+func (s *Concern) guards(v *rkcyv1.Visit, step *rkcyv1.Step) bool {
+	isAdded := step.GetOwner() != ""
+	return isGuarded(v) && s.rule.Protects() && step.GetTrust() != rkcyv1.Trust_TRUST_FULL && !isAdded
+}
+
+// writerAt is like callerAt, but always goes by the given instance. For a create, callerAt would take the tenant from the
+// payload, which ValidateCreate may have changed since.
+func (s *Concern) writerAt(v *rkcyv1.Visit, step *rkcyv1.Step, instance proto.Message) (txn.Caller, *rkcyv1.Step) {
+	if step.GetCommand() == txn.CommandCreate && s.followsMembers(v) {
+		step = &rkcyv1.Step{Concern: step.GetConcern(), Key: step.GetKey()}
+	}
+	return s.callerAt(v, step, instance)
+}
+
+// checkBefore applies the write rule before a command runs, so that the handler's errors cannot reveal anything about a
+// stranger's instance.
+func (s *Concern) checkBefore(c *Command, call *modelapi.Call) verdict {
+	v, step, w := call.Visit, call.Step, call.Instance
+	switch {
+	case c.readOnly || c.Name == txnstate.CommandClaim || !s.guards(v, step):
+		return verdict{}
+	case c.Name == txn.CommandCreate: // it fails if the instance exists, whoever owns that
+		return verdict{}
+	case step.GetTrust() == rkcyv1.Trust_TRUST_AUTHORIZED:
+		return verdict{}
+	case c.Name == txn.CommandSchedule || c.Name == txn.CommandCancel:
+		return s.checkTimers(call)
+	}
+	if err := s.open(w, step.GetKey()); err != nil {
+		return verdict{refusal: err}
+	}
+	return s.checkCurrent(v, step, w.Decoded)
+}
+
+// checkAfter applies the write rule to the instance that a command has produced, which is nil after a delete.
+func (s *Concern) checkAfter(call *modelapi.Call, after proto.Message) verdict {
+	v, step := call.Visit, call.Step
+	if !s.guards(v, step) {
+		return verdict{}
+	}
+	// A scheduled command may still run after its instance has changed hands, but must not use that to take it back.
+	if step.GetTrust() == rkcyv1.Trust_TRUST_AUTHORIZED {
+		before, _ := s.decode(call.Instance.Current, step.GetKey()) // cannot fail: the handler has just been given it
+		if !s.rule.ChangesHands(before, after) {
+			return verdict{}
+		}
+		if d := s.checkCurrent(v, step, before); d.stops() {
+			return d
+		}
+	}
+	if !s.rule.IsClaimed(after) {
+		return verdict{}
+	}
+	caller, needs := s.writerAt(v, step, after)
+	if needs != nil || s.rule.MayWrite(caller, s.rule.Level(caller, after)) {
+		return verdict{needs: needs}
+	}
+	return verdict{refusal: txn.Errorf(errcode.PermissionDenied, "%s %q would not belong to the caller%s",
+		s.Definition.Name, step.GetKey(), remedy(step))}
+}
+
+// checkCurrent refuses a step unless the caller may write an instance as it is. instance is nil if it does not exist.
+func (s *Concern) checkCurrent(v *rkcyv1.Visit, step *rkcyv1.Step, instance proto.Message) verdict {
+	if !s.rule.IsClaimed(instance) {
+		return verdict{}
+	}
+	caller, needs := s.writerAt(v, step, instance)
+	if needs != nil {
+		return verdict{needs: needs}
+	}
+	return verdict{refusal: s.refuse(caller, step, instance)}
+}
+
+// refuse returns nil if the caller, whose role is known, may write an instance that belongs to someone.
+func (s *Concern) refuse(caller txn.Caller, step *rkcyv1.Step, instance proto.Message) *txn.Error {
+	switch level := s.rule.Level(caller, instance); {
+	case s.rule.MayWrite(caller, level):
+		return nil
+	case level == access.None: // any other error would reveal that the hidden instance exists
+		return s.refuseAsMissing(step)
+	}
+	return txn.Errorf(errcode.PermissionDenied, "the caller may not change %s %q%s", s.Definition.Name, step.GetKey(), remedy(step))
+}
+
+func (s *Concern) refuseAsMissing(step *rkcyv1.Step) *txn.Error {
+	return txn.Errorf(errcode.NotFound, "%s%s", txn.AsError(s.missing(step.GetKey())).Message, remedy(step))
+}
+
+// remedy tells a developer which call has been refused, and how to allow it.
+func remedy(step *rkcyv1.Step) string {
+	call := step.GetCommand()
+	switch call {
+	case txn.CommandSchedule:
+		call = "ScheduleCall"
+	case txn.CommandCancel:
+		call = "CancelCall"
+	case txnctx.CommandEdit:
+		call = "Edit"
+	case txnstate.CommandAuthorize:
+		call = "the scheduled step " + string(step.GetPayload())
+	}
+	if step.GetExternal() {
+		call += " (in a tenant, an earlier step must have read the caller's role, as RequireRole does)"
+	}
+	return staffnote.ForDevelopers("the visibility rule of %s does not let this end user write the instance; "+
+		"if the call needs no such permission, add Trusted() to %s", step.GetConcern(), call)
+}
+
+// checkExternal applies the write rule to an external call, which acts on the owner's behalf at another service. The call
+// lasts too long to lock a membership, so it uses the role that its saga has read last.
+func (s *Concern) checkExternal(v *rkcyv1.Visit, step *rkcyv1.Step, stored *rkcyv1.Instance) *txn.Error {
+	if !s.guards(v, step) {
+		return nil
+	}
+	instance, err := s.decode(stored, step.GetKey())
+	if err != nil || !s.rule.IsClaimed(instance) {
+		return err
+	}
+	caller, needs := s.writerAt(v, step, instance)
+	if needs != nil {
+		caller.Role = txnstate.LastRole(v, needs.GetKey())
+	}
+	return s.refuse(caller, step, instance)
+}
+
+// lastKnown returns an instance as it is or, if the transaction has deleted it, as it was. It returns nil if there is neither.
+func (s *Concern) lastKnown(call *modelapi.Call) (proto.Message, *txn.Error) {
+	w := call.Instance
+	if w.Current.GetVersion() == 0 {
+		return s.decode(w.Committed, call.Step.GetKey())
+	}
+	err := s.open(w, call.Step.GetKey())
+	return w.Decoded, err
+}
+
+// checkTimers applies the write rule to a step that sets or cancels a timer. Its instance need not exist.
+func (s *Concern) checkTimers(call *modelapi.Call) verdict {
+	instance, err := s.lastKnown(call)
+	if err != nil {
+		return verdict{refusal: err}
+	}
+	implied := s.rule.ImpliedBy(call.Step.GetKey(), call.Visit.GetTxn().GetCallerName())
+	return s.checkCurrent(call.Visit, call.Step, cmp.Or(instance, implied))
+}
