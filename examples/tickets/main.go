@@ -2,7 +2,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"embed"
 	"io/fs"
@@ -37,8 +36,7 @@ func application() platform.Application {
 		PlatformFile:   platformFile,
 		Embedded:       embedded.Servers{},
 	}
-	page := cmp.Or(os.Getenv("PUBLIC_URL"), "http://localhost:11370") + "/"
-	accounts.Add(&app, accounts.Config{Send: accounts.SMTPFromEnv(), LinkURL: page})
+	accounts.Add(&app, accounts.Config{})
 	return app
 }
 

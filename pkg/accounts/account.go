@@ -5,14 +5,12 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/rocketcycle/rocketcycle/pkg/accounts/internal/address"
 	pb "github.com/rocketcycle/rocketcycle/pkg/accounts/internal/proto/rkcy/accounts/v1"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 const (
@@ -26,6 +24,7 @@ const (
 	maxLogins   = 20
 	maxDevices  = 20
 	maxChildren = 10
+	maxLinks    = 10
 )
 
 // account is a UserAccount within a transaction. Its methods change the copy, which save then stores.
@@ -41,21 +40,57 @@ func readAccount(tx txn.Tx, key string) (*account, error) {
 	return &account{UserAccount: stored, tx: tx}, err
 }
 
-// findAccount reads the account that has an address or, if that is empty, a name.
-func findAccount(tx txn.Tx, email, name string) (*account, error) {
-	read, value := pb.UserAccounts(tx).ReadByEmail, email
-	if email == "" {
-		read, value = pb.UserAccounts(tx).ReadByName, name
-	}
-	stored, err := read(value)
+func findByName(tx txn.Tx, name string) (*account, error) {
+	stored, err := pb.UserAccounts(tx).ReadByName(name)
 	return &account{UserAccount: stored, tx: tx}, err
 }
 
-func (a *account) user() *pb.User {
-	return &pb.User{
-		Id: issuer + "|" + a.GetId(), Email: a.GetEmail(), Name: a.GetName(),
-		EmailConfirmed: a.GetEmailConfirmed(), Disabled: a.GetDisabled(),
+// findByEmail reads the account that has an address, whether or not that is confirmed.
+func findByEmail(tx txn.Tx, email string) (*account, error) {
+	// Version 0.1.0 has stored a domain as it was typed, and may have an account for each spelling.
+	spellings := []string{email, address.ASCII(email)}
+	if readable := address.Unicode(email); isUnambiguous(readable) {
+		spellings = append(spellings, readable)
 	}
+	var err error
+	for _, spelling := range slices.Compact(spellings) {
+		var stored *pb.UserAccount
+		stored, err = pb.UserAccounts(tx).ReadByEmail(spelling)
+		if !isNotFound(err) {
+			return &account{UserAccount: stored, tx: tx}, err
+		}
+	}
+	return nil, err
+}
+
+// holderOf is like findByEmail, but returns nil if the address is free.
+func holderOf(tx txn.Tx, email string) (*account, error) {
+	a, err := findByEmail(tx, email)
+	if isNotFound(err) {
+		return nil, nil
+	}
+	return a, err
+}
+
+func isNotFound(err error) bool { return txn.CodeOf(err) == errcode.NotFound }
+
+func (a *account) user() *pb.User {
+	user := &pb.User{
+		Id: issuer + "|" + a.GetId(), Email: a.GetEmail(), Name: a.GetName(),
+		EmailConfirmed: a.GetEmailConfirmed(), Disabled: a.GetDisabled(), HasPassword: a.GetPasswordHash() != "",
+	}
+	for _, identity := range a.GetIdentities() {
+		if !slices.Contains(user.GetProviders(), identity.GetProvider()) {
+			user.Providers = append(user.Providers, identity.GetProvider())
+		}
+	}
+	return user
+}
+
+// store writes the account at once, for a change that takes several updates or frees a unique value.
+func (a *account) store() error {
+	_, err := pb.UserAccounts(a.tx).Update(a.UserAccount, txn.AllFields).Get()
+	return err
 }
 
 // save stores the account and its revocations, and returns out with the user and those revocations.
@@ -77,6 +112,9 @@ func (a *account) setDisabled(disabled bool) error {
 }
 
 func (a *account) delete() error {
+	if err := a.unlink(func(*pb.Identity) bool { return true }); err != nil {
+		return err
+	}
 	if err := a.setDisabled(true); err != nil { // the validator refuses to delete an account that has logins
 		return err
 	}
@@ -84,30 +122,38 @@ func (a *account) delete() error {
 	return err
 }
 
-// setPassword replaces the password, and forgets all that someone may have gained with the old one.
-func (a *account) setPassword(hash string) {
+// setPassword replaces the password, and ends all logins and links. device is that of the client, whose token a thief may
+// have copied. The other devices stay known, which only gives them their own limit on guesses.
+func (a *account) setPassword(hash string, device []byte) {
 	a.PasswordHash = hash
 	a.endAll()
-	a.Devices = nil
+	a.Devices = slices.DeleteFunc(a.Devices, func(d *pb.Device) bool { return bytes.Equal(d.GetHash(), device) })
 	a.GuessesFullAt = nil
-	if !a.mayBeReclaimed() {
-		a.removeLink(pb.Link_RESET)
+	a.voidLinks()
+}
+
+// setConfirmedEmail stores an address whose owner has proved that it is theirs.
+func (a *account) setConfirmedEmail(email string) error {
+	if email != a.GetEmail() {
+		a.Email = email
+		a.EmailConfirmed = false
+		if err := a.store(); err != nil { // the validator refuses to change and confirm an address in one edit
+			return err
+		}
 	}
+	a.EmailConfirmed = true
+	a.FormerEmail = ""
+	a.voidLinks()
+	return nil
 }
 
-// mayBeReclaimed reports whether an unconfirmed address has a valid link for a reset. The password may then be that of a
-// stranger, who could keep the address from its owner forever by voiding each such link.
-func (a *account) mayBeReclaimed() bool {
-	isReset := func(l *pb.Link) bool { return l.GetPurpose() == pb.Link_RESET && a.isValid(l) }
-	return !a.GetEmailConfirmed() && slices.ContainsFunc(a.GetLinks(), isReset)
-}
-
-func (a *account) isValid(l *pb.Link) bool {
-	return l.GetEmail() == a.GetEmail() && a.tx.Now().Before(l.GetExpires().AsTime())
-}
-
-func (a *account) removeLink(purpose pb.Link_Purpose) {
-	a.Links = slices.DeleteFunc(a.Links, func(l *pb.Link) bool { return l.GetPurpose() == purpose })
+// displace takes the address away. The account keeps its logins, so whoever has mistyped it can still enter another.
+func (a *account) displace() error {
+	a.FormerEmail = a.GetEmail()
+	a.Email = ""
+	a.EmailConfirmed = false
+	a.Links = nil
+	return a.store()
 }
 
 // begin adds a login, and remembers its device.
@@ -117,13 +163,11 @@ func (a *account) begin(in *pb.NewLogin) *pb.Outcome {
 			a.end(l)
 		}
 	}
-	device := a.device(in.GetDevice())
-	if device == nil {
-		device = &pb.Device{Hash: in.GetDevice()}
-	}
-	a.Devices = keepLast(moveLast(a.GetDevices(), device), maxDevices)
+	a.remember(in.GetDevice())
 	first := &pb.RefreshToken{Hash: in.GetRefresh(), Issued: timestamppb.New(a.tx.Now())}
-	return a.grantAccess(&pb.Login{Id: in.GetId(), Children: []*pb.RefreshToken{first}})
+	return a.grantAccess(&pb.Login{
+		Id: in.GetId(), Children: []*pb.RefreshToken{first}, Began: first.GetIssued(), Authenticated: first.GetIssued(),
+	})
 }
 
 // grantAccess notes that the edge is about to issue an access token for a login.
@@ -195,6 +239,15 @@ func (a *account) device(hash []byte) *pb.Device {
 	return nil
 }
 
+// remember makes a device known.
+func (a *account) remember(hash []byte) {
+	device := a.device(hash)
+	if device == nil {
+		device = &pb.Device{Hash: hash}
+	}
+	a.Devices = keepLast(moveLast(a.GetDevices(), device), maxDevices)
+}
+
 // guesses returns the bucket that counts the wrong passwords of a device. Each known device has its own, which no
 // stranger can empty.
 func (a *account) guesses(device []byte) storedBucket {
@@ -210,50 +263,3 @@ func moveLast[T comparable](list []T, item T) []T {
 }
 
 func keepLast[T any](list []T, n int) []T { return list[max(len(list)-n, 0):] }
-
-// validator keeps a direct edit, as in the portal, from bypassing the rules of the routes.
-type validator struct{}
-
-// ValidateUpdate refuses an edit that would leave access tokens valid, or would set a secret. It also checks a new address
-// or name.
-func (validator) ValidateUpdate(ctx concern.Context, before, after *pb.UserAccount) error {
-	// Only the routes change secrets, and their transactions have no caller. Disabling an account merely removes some.
-	disabled := after.GetDisabled()
-	if ctx.Caller().Name != "" && !proto.Equal(secretsOf(before, disabled), secretsOf(after, disabled)) {
-		return txn.Errorf(errcode.FailedPrecondition, "the secret fields of an account cannot be edited; to end its logins, "+
-			"use POST /auth/accounts/%s:disable, and then :enable", after.GetId()).With(errdetail.Public, "true")
-	}
-	if disabled && len(after.GetLogins()) > 0 {
-		return errHasLogins("POST /auth/accounts/" + after.GetId() + ":disable")
-	}
-	if before.GetEmail() == after.GetEmail() && before.GetName() == after.GetName() {
-		return nil
-	}
-	if before.GetEmail() != after.GetEmail() && after.GetEmailConfirmed() {
-		return errInvalid("email_confirmed", "nobody has confirmed the new address; set email_confirmed to false in the same edit")
-	}
-	return checkIdentifiers(after.GetEmail(), after.GetName())
-}
-
-// secretsOf returns the secret fields of an account, or those that would be left if it were disabled.
-func secretsOf(a *pb.UserAccount, disabled bool) *pb.UserAccount {
-	secrets := &pb.UserAccount{PasswordHash: a.GetPasswordHash(), Devices: a.GetDevices()}
-	if !disabled {
-		secrets.Logins = a.GetLogins()
-		secrets.Links = a.GetLinks()
-	}
-	return secrets
-}
-
-// ValidateDelete refuses to delete an account that has logins.
-func (validator) ValidateDelete(_ concern.Context, before *pb.UserAccount) error {
-	if len(before.GetLogins()) > 0 {
-		return errHasLogins("DELETE /auth/accounts/" + before.GetId())
-	}
-	return nil
-}
-
-func errHasLogins(remedy string) error {
-	return txn.Errorf(errcode.FailedPrecondition, "this would not end the account's logins; use %s instead", remedy).
-		With(errdetail.Public, "true")
-}

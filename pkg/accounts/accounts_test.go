@@ -32,7 +32,7 @@ const (
 
 // The cases share a platform, and each has its own users.
 func TestAccounts(t *testing.T) {
-	f := start(t, accounts.Config{})
+	f := start(t, accounts.Config{SignUpsPerHour: 1000})
 	for _, c := range []struct {
 		name string
 		run  func(*testing.T, fixture)
@@ -50,9 +50,18 @@ func TestAccounts(t *testing.T) {
 		{"Revocation", testRevocation},
 		{"ChangePassword", testChangePassword},
 		{"DisableAndDelete", testDisableAndDelete},
+		{"SignUpByAddress", testSignUpByAddress},
+		{"SignUpByAStranger", testSignUpByAStranger},
+		{"SignUpRevealsNoAccount", testSignUpRevealsNoAccount},
 		{"Links", testLinks},
-		{"AddressOfAStranger", testAddressOfAStranger},
+		{"UnconfirmedAddress", testUnconfirmedAddress},
+		{"ResetOfAnUnconfirmedAddress", testResetOfAnUnconfirmedAddress},
 		{"MailFlood", testMailFlood},
+		{"ChangeEmail", testChangeEmail},
+		{"ChangeName", testChangeName},
+		{"Unlock", testUnlock},
+		{"Import", testImport},
+		{"MaxLoginAge", testMaxLoginAge},
 		{"Guesses", testGuesses},
 		{"CorrectLoginsNeverCount", testCorrectLoginsNeverCount},
 	} {
@@ -106,12 +115,11 @@ func testIdentifiers(t *testing.T, f fixture) {
 			}
 		}
 	}
-	f.post(t, "/auth/signup", fields{"email": "ann@example.com", "password": password}).want(t, http.StatusConflict, `"field":"email"`)
 	f.post(t, "/auth/signup", fields{"name": "zoë", "password": password}).want(t, http.StatusConflict, `"field":"name"`)
 	for _, bad := range []fields{
 		{}, {"email": "ann"}, {"email": "Ann <a@example.com>"}, {"email": "a@example.com\r\nBcc: b@example.com"},
 		{"name": "ann＠example.com"}, {"name": "an\u200bn"}, {"name": "a\x00"}, {"name": strings.Repeat("\ufdfa", 60)},
-		{"name": "bob", "hint": "my dog"}, {"name": "zoë\u3164"}, {"name": "\u2800"},
+		{"name": "bob", "hint": "my dog"}, {"name": "zoë\u3164"}, {"name": "\u2800"}, {"name": "\u200d\u3000"},
 		// Each of these has the normal form of another mailbox, or is delivered to one.
 		{"email": "ｂob@example.com"}, {"email": "\u212aim@example.com"}, {"email": "bob@straße.example"},
 		{"email": "eve%evil.example@example.com"}, {"email": "=?utf-8?q?eve=40evil.example=3e?=@example.com"}, {"email": "a@[10.0.0.1]"},
@@ -119,7 +127,18 @@ func testIdentifiers(t *testing.T, f fixture) {
 		bad["password"] = password
 		f.post(t, "/auth/signup", bad).want(t, invalid)
 	}
-	f.post(t, "/auth/signup", fields{"email": "Jörg.O'Neil+a@müller.example", "password": password}).want(t, ok)
+	joerg := accountstest.SignUp(t, f.Platform, accountstest.Form{Email: "Jörg.O'Neil+a@müller.example"})
+	for _, spelling := range []string{"jörg.o'neil+a@MÜLLER.example", "jörg.o'neil+a@xn--mller-kva.example"} {
+		if got := f.logIn(t, spelling, accountstest.Password).want(t, ok); got.User != joerg.User || f.find(t, spelling) != joerg.User.ID {
+			t.Errorf("%s is %v", spelling, got.User)
+		}
+	}
+	for written, plain := range map[string]string{"山田\u3000太郎": "山田 太郎", "علی\u200cرضا": "علیرضا", "Jean\u00a0Luc": "jean luc"} {
+		if got := f.signUp(t, written).User.Name; got != written {
+			t.Errorf("%q is stored as %q", written, got)
+		}
+		f.post(t, "/auth/signup", fields{"name": plain, "password": password}).want(t, http.StatusConflict)
+	}
 	unknown, wrong := f.logIn(t, "nobody", password), f.logIn(t, "zoë", password)
 	if unknown.text != wrong.text || len(unknown.header) != len(wrong.header) {
 		t.Errorf("an unknown name gets %v, and a wrong password %v", unknown, wrong)
@@ -266,7 +285,8 @@ func testChangePassword(t *testing.T, f fixture) {
 	const next = "another long password"
 	owner, thief := f.signUp(t, "change"), f.logIn(t, "change", password)
 	f.post(t, "/auth/change-password", fields{"password": password, "new_password": next}).want(t, unauthorized)
-	f.post(t, "/auth/change-password", owner.with(fields{"new_password": next})).want(t, forbidden)
+	f.post(t, "/auth/change-password", owner.with(fields{"new_password": next})).want(t, forbidden, "PASSWORD_REQUIRED")
+	f.post(t, "/auth/change-password", owner.with(fields{"password": "a guess", "new_password": next})).want(t, forbidden)
 	f.post(t, "/auth/change-password", owner.with(fields{"password": password, "new_password": "iloveyou"})).want(t, invalid, "common")
 	changed := f.post(t, "/auth/change-password", owner.with(fields{"password": password, "new_password": next})).want(t, ok)
 	f.wantEnded(t, owner)
@@ -304,6 +324,12 @@ func testDisableAndDelete(t *testing.T, f fixture) {
 	f.wantEnded(t, login)
 
 	login = f.signUp(t, "banned") // the name is free again
+	// A request that lacks a login once meant that the account was to be deleted.
+	incomplete := &pb.PasswordInput{Guess: &pb.Guess{Account: login.key(), Correct: true}}
+	usePassword := txn.Invoke[*pb.Outcome](txn.Function{Name: "rkcy.accounts.v1.UsePassword"}, incomplete)
+	if _, err := txn.Do(t.Context(), f, usePassword); txn.CodeOf(err) != errcode.Unimplemented {
+		t.Errorf("a password without a login: %v", err)
+	}
 	f.post(t, "/auth/delete-account", login.with(fields{"password": "a wrong guess"})).want(t, forbidden)
 	f.post(t, "/auth/delete-account", login.with(fields{"password": password})).want(t, ok)
 	f.wantEnded(t, login)
@@ -316,97 +342,6 @@ func testDisableAndDelete(t *testing.T, f fixture) {
 		"Authorization", f.admin(), "Rkcy-Explain", "true", "Rkcy-Reveal", "a test").want(t, http.StatusConflict, "password_hash")
 	if strings.Contains(explained.text, "argon2") {
 		t.Errorf("an explanation has a hash: %s", explained.text)
-	}
-}
-
-func testLinks(t *testing.T, f fixture) {
-	const address, next = "Strasse@example.com", "another long password"
-	login := f.post(t, "/auth/signup", fields{"email": address, "password": password}).want(t, ok, `"email_confirmed":false`)
-	expired := f.link(t, address, "confirm")
-	f.clock.Advance(24 * time.Hour)
-	f.post(t, "/auth/confirm", login.with(fields{"token": expired})).want(t, forbidden, "INVALID_LINK")
-	f.post(t, "/auth/send-confirmation", login.with(nil)).want(t, ok)
-	confirmation := f.link(t, address, "confirm")
-	f.post(t, "/auth/reset", fields{"token": confirmation, "new_password": next}).want(t, forbidden, "INVALID_LINK")
-	f.post(t, "/auth/confirm", login.with(fields{"token": confirmation})).want(t, ok)
-	f.post(t, "/auth/confirm", login.with(fields{"token": confirmation})).want(t, forbidden)
-
-	// Another mailbox has the same normal form, but the link goes to the stored address.
-	known := f.post(t, "/auth/send-reset", fields{"email": "straße@example.com"}).want(t, ok)
-	unknown := f.post(t, "/auth/send-reset", fields{"email": "nobody@example.com"}).want(t, ok)
-	if known.text != unknown.text || len(known.header) != len(unknown.header) {
-		t.Errorf("a known address gets %v, and an unknown one %v", known, unknown)
-	}
-	expired = f.link(t, address, "reset")
-	f.clock.Advance(time.Hour)
-	f.post(t, "/auth/reset", fields{"token": expired, "new_password": next}).want(t, forbidden)
-	login = f.refresh(t, login.Refresh).want(t, ok, `"email_confirmed":true`)
-	f.post(t, "/auth/send-reset", fields{"email": address}).want(t, ok)
-	reset := f.link(t, address, "reset")
-	f.post(t, "/auth/reset", fields{"token": reset, "new_password": "password"}).want(t, invalid)
-	f.whoAmI(t, f.post(t, "/auth/reset", fields{"token": reset, "new_password": next}).want(t, ok).Access).want(t, ok)
-	f.post(t, "/auth/reset", fields{"token": reset, "new_password": password}).want(t, forbidden)
-	f.wantEnded(t, login)
-	f.logIn(t, address, next).want(t, ok)
-}
-
-func testAddressOfAStranger(t *testing.T, f fixture) {
-	const address = "victim@example.com"
-	attacker := f.post(t, "/auth/signup", fields{"email": address, "password": password}).want(t, ok)
-	// The victim opens the link: without a login, with that of another account, and with a forged one.
-	click := fields{"token": f.link(t, address, "confirm")}
-	f.post(t, "/auth/confirm", click).want(t, unauthorized, "log in")
-	f.post(t, "/auth/confirm", f.signUp(t, "victim").with(click)).want(t, forbidden, "INVALID_LINK")
-	forged := reply{Refresh: attacker.Refresh[:36] + strings.Repeat("."+strings.Repeat("A", 26), 2)}
-	f.post(t, "/auth/confirm", forged.with(click)).want(t, unauthorized)
-	f.refresh(t, attacker.Refresh).want(t, ok, `"email_confirmed":false`)
-
-	// The attacker cannot use up the mails with which the victim would take the account over.
-	f.post(t, "/auth/send-confirmation", attacker.with(nil)).want(t, ok)
-	f.link(t, address, "confirm")
-	for range 8 {
-		f.post(t, "/auth/send-confirmation", attacker.with(nil)).want(t, ok)
-	}
-	f.post(t, "/auth/send-reset", fields{"email": address}).want(t, ok)
-	reset := fields{"token": f.link(t, address, "reset"), "new_password": "the victim's password"}
-	// Nor can the attacker void the link before the victim has opened it.
-	f.post(t, "/auth/delete-account", attacker.with(fields{"password": password})).want(t, invalid, "confirm your address first")
-	attacker = f.post(t, "/auth/change-password", attacker.with(fields{"password": password, "new_password": password})).want(t, ok)
-	f.post(t, "/auth/reset", reset).want(t, ok, `"email_confirmed":true`)
-	f.post(t, "/auth/reset", reset).want(t, forbidden, "INVALID_LINK")
-	f.wantEnded(t, attacker)
-
-	// Nor does an edit in the portal yield an address that is confirmed, or that a sign-up would refuse.
-	edited := &pb.UserAccount{Id: attacker.Refresh[:36], Email: "typo@example.com", Name: "a@example.com"}
-	for _, paths := range [][]string{{"email"}, {"name"}} {
-		if _, err := txn.Do(t.Context(), f, pb.UserAccountUpdate(edited, paths...)); txn.CodeOf(err) != errcode.InvalidArgument {
-			t.Errorf("an edit of %s: %v", paths, err)
-		}
-	}
-	if _, err := txn.Do(t.Context(), f, pb.UserAccountUpdate(edited, "email", "email_confirmed")); err != nil {
-		t.Error(err)
-	}
-}
-
-func testMailFlood(t *testing.T, f fixture) {
-	const address = "flooded@example.com"
-	login := f.post(t, "/auth/signup", fields{"email": address, "password": password}).want(t, ok)
-	f.link(t, address, "confirm")
-	for range 2 {
-		f.post(t, "/auth/send-reset", fields{"email": address}).want(t, ok)
-		f.link(t, address, "reset")
-	}
-	read := pb.UserAccountRead(strings.TrimPrefix(login.User.ID, "account|"))
-	before, _ := f.Run(t.Context(), read.Step)
-	for range 20 {
-		f.post(t, "/auth/send-reset", fields{"email": address}).want(t, ok)
-	}
-	// The backlog is in order, so this mail follows nearly all of those requests.
-	f.post(t, "/auth/signup", fields{"email": "last@example.com", "password": password}).want(t, ok)
-	f.link(t, "last@example.com", "confirm")
-	if after, _ := f.Run(t.Context(), read.Step); len(f.mailbox(address)) > 0 || after.Version != before.Version {
-		t.Errorf("%d further mails have been sent, and the version has gone from %d to %d",
-			len(f.mailbox(address)), before.Version, after.Version)
 	}
 }
 

@@ -24,6 +24,12 @@ func errorOf(out *pb.Outcome) error {
 		return nil
 	case pb.Outcome_WRONG_CREDENTIALS:
 		return newError(codes.PermissionDenied, reason, "there is no such account, or the password is wrong", 0)
+	case pb.Outcome_PASSWORD_REQUIRED:
+		return newError(codes.PermissionDenied, reason, "enter your password", 0)
+	case pb.Outcome_REAUTHENTICATE:
+		return newError(codes.PermissionDenied, reason, "log in again, and then repeat this", 0)
+	case pb.Outcome_STALE_GUESS:
+		return newError(codes.ResourceExhausted, errreason.Overloaded, "the account has just changed; try again", time.Second)
 	case pb.Outcome_TOO_MANY_ATTEMPTS:
 		return errTooMany(time.Duration(out.GetWaitMs()) * time.Millisecond)
 	case pb.Outcome_ACCOUNT_DISABLED:
@@ -52,6 +58,15 @@ func errInvalid(field, format string, args ...any) error {
 	return txn.Errorf(errcode.InvalidArgument, format, args...).With(errdetail.Field, field)
 }
 
+func errTaken(field, message string) error {
+	return txn.Errorf(errcode.AlreadyExists, "%s", message).With(errdetail.Field, field)
+}
+
+// errOldEdge answers a request that only an edge of version 0.1.0 makes.
+func errOldEdge() error {
+	return txn.Errorf(errcode.Unimplemented, "the application is being upgraded; try again in a few minutes").With(errdetail.Public, "true")
+}
+
 // newError returns an error with a reason of its own and, unless wait is 0, with the header Retry-After.
 func newError(code codes.Code, reason, message string, wait time.Duration) error {
 	details := []protoadapt.MessageV1{&errdetails.ErrorInfo{Domain: errreason.Domain, Reason: reason}}
@@ -63,4 +78,13 @@ func newError(code codes.Code, reason, message string, wait time.Duration) error
 		return err
 	}
 	return st.Err()
+}
+
+func isTooMany(err error) bool {
+	for _, detail := range status.Convert(err).Details() {
+		if info, ok := detail.(*errdetails.ErrorInfo); ok && info.GetReason() == pb.Outcome_TOO_MANY_ATTEMPTS.String() {
+			return true
+		}
+	}
+	return false
 }

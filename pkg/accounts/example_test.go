@@ -8,11 +8,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Add accounts that send their links by mail, and reserve some names.
+// Add accounts whose links open a certain page, and reserve some names.
 func ExampleAdd() {
 	app := platform.Application{Name: "tickets"}
 	accounts.Add(&app, accounts.Config{
-		Send:    accounts.SMTPFromEnv(),
 		LinkURL: "https://tickets.example/",
 		OnSignUp: func(_ txn.Tx, user accounts.User, _ map[string]string) error {
 			if concern.Normalize(user.Name) == "support" {

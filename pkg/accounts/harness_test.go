@@ -22,6 +22,7 @@ import (
 	ticketsv1 "github.com/rocketcycle/rocketcycle/examples/tickets/proto/tickets/v1"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/accounts"
+	pb "github.com/rocketcycle/rocketcycle/pkg/accounts/internal/proto/rkcy/accounts/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
@@ -43,7 +44,9 @@ type fixture struct {
 	// url is that of the edge to which requests go.
 	url   string
 	web   *http.Client
-	mails *sync.Map // from an address to its chan accounts.Mail
+	mails *sync.Map // from an address and a kind to their chan accounts.Mail
+	// signedUp has the users for whom OnSignUp has run, by ID.
+	signedUp *sync.Map
 }
 
 // banFunction disables the account of the user that its request names.
@@ -53,18 +56,29 @@ func banFunction() txn.Function {
 	})
 }
 
+// findFunction returns the ID of the user who has the address in its request.
+func findFunction() txn.Function {
+	return txn.NewFunction("find", func(tx txn.Tx, in *wrapperspb.StringValue) (*wrapperspb.StringValue, error) {
+		user, err := accounts.FindByEmail(tx, in.GetValue())
+		return wrapperspb.String(user.ID), err
+	})
+}
+
 func start(t *testing.T, cfg accounts.Config, changes ...func(*platform.Application)) fixture {
 	t.Helper()
-	f := fixture{clock: platformtest.NewClock(time.Time{}), mails: &sync.Map{}}
+	f := fixture{clock: platformtest.NewClock(time.Time{}), mails: &sync.Map{}, signedUp: &sync.Map{}}
 	cfg.LinkURL = "https://app.example/account"
-	cfg.Send = func(_ context.Context, m accounts.Mail) error {
-		f.mailbox(m.To.Email) <- m
-		return nil
+	if cfg.Send == nil {
+		cfg.Send = func(_ context.Context, m accounts.Mail) error {
+			f.mailbox(m.To.Email, m.Kind) <- m
+			return nil
+		}
 	}
 	cfg.OnSignUp = func(tx txn.Tx, user accounts.User, details map[string]string) error {
 		if details["invitation"] == "forged" {
 			return txn.Errorf(errcode.PermissionDenied, "the invitation is forged")
 		}
+		f.signedUp.Store(user.ID, user)
 		_, err := accounts.Read(tx, user.ID) // the transaction sees its new account
 		return err
 	}
@@ -74,11 +88,13 @@ func start(t *testing.T, cfg accounts.Config, changes ...func(*platform.Applicat
 		}
 		return nil
 	}
-	app := platform.Application{Name: "app", Concerns: []platform.Concern{ticketsv1.NewShow(nil)}, Functions: []txn.Function{banFunction()}}
+	app := platform.Application{
+		Name: "app", Concerns: []platform.Concern{ticketsv1.NewShow(nil)}, Functions: []txn.Function{banFunction(), findFunction()},
+	}
+	accounts.Add(&app, cfg)
 	for _, change := range changes {
 		change(&app)
 	}
-	accounts.Add(&app, cfg)
 	whoAmI := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		who, _ := auth.PrincipalFrom(r.Context())
 		w.Header().Set("Edge-Address", fmt.Sprint(r.Context().Value(http.LocalAddrContextKey)))
@@ -93,25 +109,70 @@ func start(t *testing.T, cfg accounts.Config, changes ...func(*platform.Applicat
 	return f
 }
 
-func (f fixture) mailbox(address string) chan accounts.Mail {
-	box, _ := f.mails.LoadOrStore(address, make(chan accounts.Mail, 100))
+func (f fixture) mailbox(address string, kind accounts.MailKind) chan accounts.Mail {
+	box, _ := f.mails.LoadOrStore(address+" "+string(kind), make(chan accounts.Mail, 100))
 	return box.(chan accounts.Mail)
 }
 
-// link waits for the next mail to an address, and returns its token.
-func (f fixture) link(t *testing.T, address, purpose string) string {
+// mail waits for the next mail of a kind to an address.
+func (f fixture) mail(t *testing.T, address string, kind accounts.MailKind) accounts.Mail {
 	t.Helper()
 	select {
-	case m := <-f.mailbox(address):
-		token, ok := strings.CutPrefix(m.Link, "https://app.example/account#"+purpose+"=")
-		if !ok || m.Reset != (purpose == "reset") {
-			t.Fatalf("got %+v, want a link to %s", m, purpose)
-		}
-		return token
+	case m := <-f.mailbox(address, kind):
+		return m
 	case <-time.After(testkit.Timeout):
-		t.Fatalf("%s has got no mail", address)
-		return ""
+		t.Fatalf("%s has got no mail of the kind %s", address, kind)
+		return accounts.Mail{}
 	}
+}
+
+// link is like mail, but returns the token of its link.
+func (f fixture) link(t *testing.T, address string, kind accounts.MailKind) string {
+	t.Helper()
+	purpose := "confirm"
+	if kind == accounts.MailReset {
+		purpose = "reset"
+	}
+	m := f.mail(t, address, kind)
+	token, ok := strings.CutPrefix(m.Link, "https://app.example/account#"+purpose+"=")
+	if !ok || !strings.Contains(m.Text, m.Link) {
+		t.Fatalf("got %+v, want a link to %s", m, purpose)
+	}
+	return token
+}
+
+// resetLink asks for a reset, and returns the token of its link.
+func (f fixture) resetLink(t *testing.T, address string) string {
+	t.Helper()
+	f.post(t, "/auth/send-reset", fields{"email": address}).want(t, http.StatusOK)
+	return f.link(t, address, accounts.MailReset)
+}
+
+// signUpByEmail creates an account with a confirmed address.
+func (f fixture) signUpByEmail(t *testing.T, address string) reply {
+	t.Helper()
+	asked := f.post(t, "/auth/signup", fields{"email": address, "password": password}).want(t, http.StatusOK)
+	return f.post(t, "/auth/confirm", asked.with(fields{"token": f.link(t, address, accounts.MailSignUp)})).want(t, http.StatusOK)
+}
+
+// signUpUnconfirmed creates an account like one that has signed up with an address in version 0.1.0.
+func (f fixture) signUpUnconfirmed(t *testing.T, address string) reply {
+	t.Helper()
+	login := f.signUp(t, "temporary")
+	if _, err := txn.Do(t.Context(), f, pb.UserAccountUpdate(&pb.UserAccount{Id: login.key(), Email: address}, "email", "name")); err != nil {
+		t.Fatal(err)
+	}
+	return login
+}
+
+// find returns the ID that accounts.FindByEmail finds, or "".
+func (f fixture) find(t *testing.T, address string) string {
+	t.Helper()
+	id, err := txn.Do(t.Context(), f, txn.Invoke[*wrapperspb.StringValue](findFunction(), wrapperspb.String(address)))
+	if err != nil && txn.CodeOf(err) != errcode.NotFound {
+		t.Fatal(err)
+	}
+	return id.GetValue()
 }
 
 // from returns a copy of f whose requests come from the address 127.0.1.n.
@@ -148,7 +209,10 @@ type reply struct {
 // post may be called from any goroutine. header has pairs of a name and a value.
 func (f fixture) post(t *testing.T, path string, body fields, header ...string) (r reply) {
 	t.Helper()
-	encoded, _ := json.Marshal(body)
+	var encoded []byte
+	if body != nil {
+		encoded, _ = json.Marshal(body)
+	}
 	request, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, f.url+path, bytes.NewReader(encoded))
 	request.Header.Set("Content-Type", "application/json")
 	for i := 0; i < len(header); i += 2 {
@@ -179,6 +243,9 @@ func (r reply) want(t *testing.T, code int, texts ...string) reply {
 	}
 	return r
 }
+
+// key returns the key of the user's account.
+func (r reply) key() string { return strings.TrimPrefix(r.User.ID, "account|") }
 
 // with returns the body of a request by the client that has got this reply.
 func (r reply) with(more fields) fields {

@@ -5,10 +5,12 @@ import (
 	"encoding/json"
 	"mime"
 	"net/http"
+	"net/url"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
+	pb "github.com/rocketcycle/rocketcycle/pkg/accounts/internal/proto/rkcy/accounts/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
@@ -21,39 +23,99 @@ const (
 
 	refreshCookie = "rkcy-login"
 	deviceCookie  = "rkcy-device"
+	flowCookie    = "rkcy-flow"
 	// deviceLifetime is the longest for which browsers keep a cookie.
 	deviceLifetime = 400 * 24 * time.Hour
 )
 
 // request is the body of a request to any route. See docs/reference/accounts.md.
 type request struct {
-	// Cookies is true if RefreshToken and DeviceToken travel in cookies instead of the bodies.
+	// Cookies is true if the next three tokens travel in cookies instead of the bodies.
 	Cookies      bool   `json:"cookies"`
 	RefreshToken string `json:"refresh_token"`
 	DeviceToken  string `json:"device_token"`
+	FlowToken    string `json:"flow_token"`
 
 	Email       string            `json:"email"`
 	Name        string            `json:"name"`
 	Password    string            `json:"password"`
+	NewEmail    string            `json:"new_email"`
+	NewName     string            `json:"new_name"`
 	NewPassword string            `json:"new_password"`
 	Details     map[string]string `json:"details"`
 	Token       string            `json:"token"`
 	Everywhere  bool              `json:"everywhere"`
+	Provider    string            `json:"provider"`
+	Link        bool              `json:"link"`
 
 	// address is the client's IPv4 address, or the /64 network of its IPv6 address, since one customer gets all of that.
 	address string
+	// page is the URL of the page that handles links.
+	page string
+}
+
+// device returns the hash of the client's device token, or nil.
+func (r *request) device() []byte {
+	if r.DeviceToken == "" {
+		return nil
+	}
+	return hashOf(r.DeviceToken)
+}
+
+// login returns the hashes of the client's refresh token, or nil.
+func (r *request) login() *pb.PresentedToken {
+	token, ok := parseRefreshToken(r.RefreshToken)
+	if !ok {
+		return nil
+	}
+	return token.presented()
 }
 
 // response is the body of a success.
 type response struct {
-	User         *User  `json:"user,omitempty"`
-	AccessToken  string `json:"access_token,omitempty"`
-	ExpiresIn    int    `json:"expires_in,omitempty"`
-	RefreshToken string `json:"refresh_token,omitempty"`
-	DeviceToken  string `json:"device_token,omitempty"`
+	User         *userBody `json:"user,omitempty"`
+	AccessToken  string    `json:"access_token,omitempty"`
+	ExpiresIn    int       `json:"expires_in,omitempty"`
+	RefreshToken string    `json:"refresh_token,omitempty"`
+	DeviceToken  string    `json:"device_token,omitempty"`
+	FlowToken    string    `json:"flow_token,omitempty"`
 
-	// loggedOut is true if the client is to forget its refresh token.
-	loggedOut bool
+	ConfirmationSent bool   `json:"confirmation_sent,omitempty"`
+	Notice           string `json:"notice,omitempty"`
+	URL              string `json:"url,omitempty"`
+	*optionsBody
+
+	// loggedOut is true if the client is to forget its refresh token, and flowEnded if it is to forget its flow token.
+	loggedOut, flowEnded bool
+}
+
+type userBody struct {
+	User
+	Providers []string `json:"providers"`
+}
+
+func bodyOf(user *pb.User) *userBody {
+	return &userBody{User: userOf(user), Providers: append([]string{}, user.GetProviders()...)}
+}
+
+// optionsBody tells a page which forms to show.
+type optionsBody struct {
+	NamesOnly bool           `json:"names_only"`
+	Mail      bool           `json:"mail"`
+	Providers []providerBody `json:"providers"`
+}
+
+type providerBody struct {
+	Name  string `json:"name"`
+	Title string `json:"title"`
+}
+
+func (s *server) options(context.Context, *request) (*response, error) {
+	options := &optionsBody{NamesOnly: s.cfg.NamesOnly, Mail: s.mailer.check() == nil, Providers: []providerBody{}}
+	for _, p := range s.providers {
+		options.Providers = append(options.Providers, providerBody{Name: p.Name, Title: p.Title})
+	}
+	return &response{optionsBody: options}, nil
 }
 
 // route returns the route of an operation. It is public, so the edge ignores an expired access token, and never repeats a
@@ -103,24 +165,42 @@ func (s *server) decode(w http.ResponseWriter, r *http.Request) (*request, error
 		}
 		in.RefreshToken = s.cookie(r, refreshCookie)
 		in.DeviceToken = s.cookie(r, deviceCookie)
+		in.FlowToken = s.cookie(r, flowCookie)
 	}
+	in.page = s.pageFor(r)
 	if !deviceForm.MatchString(in.DeviceToken) {
 		in.DeviceToken = ""
 	}
 	return in, nil
 }
 
+// pageFor returns the URL of the page that handles links.
+func (s *server) pageFor(r *http.Request) string {
+	// A forged header could send a victim's link to the attacker, but in development anyone is an admin anyway.
+	if s.cfg.LinkURL != "" || !s.inDevelopment() {
+		return s.cfg.LinkURL
+	}
+	// The page may come from a development server that has its own port, and forwards requests to the edge.
+	if origin, err := url.Parse(r.Header.Get("Origin")); err == nil && isLoopback(origin.Hostname()) {
+		return origin.Scheme + "://" + origin.Host + "/"
+	}
+	return "http://" + r.Host + "/"
+}
+
 // cookieName adds the prefix with which browsers accept a cookie only over HTTPS, and from no other host. Safari would
-// then refuse it from localhost.
+// then refuse it from localhost. Cookies also ignore ports, so each project there needs names of its own.
 func (s *server) cookieName(name string) string {
-	if s.host.DevelopmentDir != "" {
-		return name
+	if s.inDevelopment() {
+		return name + "-" + s.project
 	}
 	return "__Host-" + name
 }
 
 func (s *server) cookie(r *http.Request, name string) string {
 	c, err := r.Cookie(s.cookieName(name))
+	if err != nil && s.inDevelopment() {
+		c, err = r.Cookie(name) // from version 0.1.0
+	}
 	if err != nil {
 		return ""
 	}
@@ -132,7 +212,7 @@ func (s *server) moveToCookies(w http.ResponseWriter, out *response) {
 	set := func(name, value string, lifetime time.Duration) {
 		http.SetCookie(w, &http.Cookie{ //nolint:gosec // it is Secure except in development
 			Name: s.cookieName(name), Value: value, Path: "/", MaxAge: int(lifetime.Seconds()),
-			HttpOnly: true, Secure: s.host.DevelopmentDir == "", SameSite: http.SameSiteStrictMode,
+			HttpOnly: true, Secure: !s.inDevelopment(), SameSite: http.SameSiteStrictMode,
 		})
 	}
 	if out.RefreshToken != "" {
@@ -144,6 +224,13 @@ func (s *server) moveToCookies(w http.ResponseWriter, out *response) {
 	if out.DeviceToken != "" {
 		set(deviceCookie, out.DeviceToken, deviceLifetime)
 	}
+	if out.FlowToken != "" {
+		set(flowCookie, out.FlowToken, flowLifetime)
+	}
+	if out.flowEnded {
+		set(flowCookie, "", -time.Second)
+	}
+	out.FlowToken = ""
 	out.RefreshToken = ""
 	out.DeviceToken = ""
 }

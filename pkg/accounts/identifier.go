@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/text/unicode/norm"
 
+	"github.com/rocketcycle/rocketcycle/pkg/accounts/internal/address"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 )
 
@@ -42,21 +43,35 @@ func isUnambiguous(email string) bool {
 
 // isName reports whether text is a valid name. No name looks like an address, so one field of a form can take either.
 func isName(text string) bool {
-	return text != "" && utf8.RuneCountInString(text) <= maxNameLength && isPlain(text) &&
+	// Scripts have spaces of their own, and Persian, the Indic scripts and emoji need joiners. The normal form ignores
+	// both differences, so they cannot make a second name that looks like the first.
+	simplified := strings.Map(func(r rune) rune {
+		if unicode.Is(unicode.Zs, r) || unicode.Is(unicode.Join_Control, r) {
+			return ' '
+		}
+		return r
+	}, text)
+	return strings.TrimSpace(simplified) != "" && utf8.RuneCountInString(text) <= maxNameLength && isPlain(simplified) &&
 		!strings.Contains(concern.Normalize(text), "@")
 }
 
-// checkIdentifiers returns an error unless an account has a valid address, a valid name, or both.
-func checkIdentifiers(email, name string) error {
+// newEmail checks an address that an account is to get, and returns the spelling that is stored.
+func newEmail(field, typed string) (string, error) {
+	typed = strings.TrimSpace(typed)
+	stored := address.ASCII(typed)
 	switch {
-	case email == "" && name == "":
-		return errInvalid("email", "an account needs an e-mail address or a name")
-	case email != "" && !isEmail(email):
-		return errInvalid("email", "this is not a valid e-mail address")
-	case email != "" && !isUnambiguous(email):
-		return errInvalid("email", "this e-mail address has a character that could be mistaken for another; write it in plain letters")
-	case name != "" && !isName(name):
-		return errInvalid("name", "a name must have at most %d visible characters, and no @", maxNameLength)
+	case !isEmail(typed) || !isEmail(stored):
+		return "", errInvalid(field, "this is not a valid e-mail address")
+	case !isUnambiguous(typed) || !address.HasASCIIDomain(stored):
+		return "", errInvalid(field, "this e-mail address has a character that could be mistaken for another; write it in plain letters")
+	}
+	return stored, nil
+}
+
+// checkName accepts an empty name.
+func checkName(field, name string) error {
+	if name != "" && !isName(name) {
+		return errInvalid(field, "a name must have at most %d visible characters, and no @", maxNameLength)
 	}
 	return nil
 }

@@ -2,7 +2,10 @@ package accounts
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -12,20 +15,116 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/golang-jwt/jwt/v5"
 	"github.com/trustelem/zxcvbn/frequency"
-	"google.golang.org/protobuf/proto"
 
-	pb "github.com/rocketcycle/rocketcycle/pkg/accounts/internal/proto/rkcy/accounts/v1"
+	"github.com/rocketcycle/rocketcycle/pkg/mail"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
+func openInProduction(cfg Config) (service.Opened, error) {
+	return open(service.Host{Now: time.Now}, cfg, "app", mail.New(mail.Config{}))
+}
+
+func TestSettingsAreCheckedAtStartup(t *testing.T) {
+	key, empty := filepath.Join(t.TempDir(), "key"), filepath.Join(t.TempDir(), "empty")
+	if err := errors.Join(createKey(key), os.WriteFile(empty, nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	send, google := func(context.Context, Mail) error { return nil }, Google("id", key)
+	for _, c := range []struct {
+		cfg             Config
+		publicURL, want string
+	}{
+		{Config{}, "https://app.example", "NamesOnly"},
+		{Config{NamesOnly: true}, "", ""},
+		{Config{Send: send}, "", "set PUBLIC_URL"},
+		{Config{Send: send}, "app.example", "not an absolute address"},
+		{Config{Send: send}, "https://app.example", ""},
+		{Config{Send: send, LinkURL: "http://localhost:11370/"}, "", "no user can open"},
+		{Config{Send: send}, "http://localhost:11370", ""},
+		{Config{NamesOnly: true, MaxLoginAge: 30}, "", "MaxLoginAge"},
+		{Config{NamesOnly: true, Providers: []Provider{google}}, "", "set PUBLIC_URL"},
+		{Config{NamesOnly: true, Providers: []Provider{google}}, "https://app.example", ""},
+		{Config{Providers: []Provider{google, google}}, "", "two providers"},
+		{Config{Providers: []Provider{Google("id", "")}}, "", "a file with the client's secret"},
+		{Config{Providers: []Provider{Google("id", key+".missing")}}, "", "reading the client's secret"},
+		{Config{Providers: []Provider{Google("id", empty)}}, "", "must have the client's secret"},
+		{Config{Providers: []Provider{{Name: "plain", Issuer: "http://id.example"}}}, "", "https"},
+	} {
+		t.Setenv(envPublicURL, c.publicURL)
+		c.cfg.KeyFile = key
+		if _, err := openInProduction(c.cfg); (err == nil) != (c.want == "") || !strings.Contains(fmt.Sprint(err), c.want) {
+			t.Errorf("%+v with %q: got %v, want %q", c.cfg, c.publicURL, err, c.want)
+		}
+	}
+}
+
+func TestTokenIsMeantForOneAudience(t *testing.T) {
+	keys, now := [][]byte{[]byte("shared")}, time.Now()
+	production := &accessTokens{keys: keys, now: time.Now, audience: "production", started: now}
+	token, _ := (&accessTokens{keys: keys, audience: "staging"}).issue("ann", "1", now.Add(accessLifetime))
+	if _, err := production.parse(token); txn.CodeOf(err) != errcode.Unauthenticated {
+		t.Errorf("a token of another environment: %v", err)
+	}
+	old, _ := jwt.NewWithClaims(jwt.SigningMethodHS256, jwt.MapClaims{"sub": "ann", "exp": now.Add(accessLifetime).Unix()}).
+		SignedString(keys[0])
+	if _, err := production.parse(old); err != nil {
+		t.Errorf("a token without an audience during an upgrade: %v", err)
+	}
+	production.started = now.Add(-upgradeTime)
+	if _, err := production.parse(old); err == nil {
+		t.Error("a token without an audience is accepted for good")
+	}
+}
+
+func TestProviderIsAuthoritativeOnlyAsConfigured(t *testing.T) {
+	google := &provider{Provider: Google("id", "")}
+	other := &provider{Provider: Provider{Issuer: "https://id.example", Authoritative: []string{"Müller.example"}}}
+	for _, c := range []struct {
+		p    *provider
+		c    claims
+		want bool
+	}{
+		{google, claims{Email: "ann@GMail.com", EmailVerified: true}, true},
+		{google, claims{Email: "ann@gmail.com", EmailVerified: false}, false},
+		{google, claims{Email: "ann@example.com", EmailVerified: true}, false},
+		{google, claims{Email: "ann@example.com", EmailVerified: true, HostedDomain: "example.com"}, true},
+		{other, claims{Email: "ann@example.com", EmailVerified: true, HostedDomain: "example.com"}, false},
+		{other, claims{Email: "ann@xn--mller-kva.example", EmailVerified: "true"}, true},
+		{other, claims{Email: "ann@müller.example", EmailVerified: "false"}, false},
+		{other, claims{Email: "ann@sub.müller.example", EmailVerified: true}, false},
+		{other, claims{Email: "ａnn@müller.example", EmailVerified: true}, false},
+	} {
+		if got := c.p.inputOf("1", c.c).GetAuthoritative(); got != c.want {
+			t.Errorf("%s with %+v: %t", c.p.Issuer, c.c, got)
+		}
+	}
+}
+
+func TestDevelopmentFollowsThePortAndTheProject(t *testing.T) {
+	s := &server{host: service.Host{DevelopmentDir: "."}, project: "1"}
+	r := httptest.NewRequest(http.MethodPost, "http://localhost:4711/auth/signup", nil)
+	if got := s.pageFor(r); got != "http://localhost:4711/" {
+		t.Errorf("the page is %s", got)
+	}
+	r.AddCookie(&http.Cookie{Name: (&server{host: s.host, project: "2"}).cookieName(refreshCookie), Value: "of another project"})
+	r.AddCookie(&http.Cookie{Name: refreshCookie, Value: "of version 0.1.0"})
+	if got := s.cookie(r, refreshCookie); got != "of version 0.1.0" {
+		t.Errorf("the cookie is that %s", got)
+	}
+	if got := (&server{}).pageFor(r); got != "" {
+		t.Errorf("in production, the request has chosen the page %s", got)
+	}
+}
+
 func TestProductionNeedsKeys(t *testing.T) {
 	t.Setenv(EnvKeyFile, "")
 	file, key := filepath.Join(t.TempDir(), "accounts.key"), strings.Repeat("k", minKeyLength)
 	for _, cfg := range []Config{{}, {KeyFile: file}} {
-		if _, err := cfg.open(service.Host{}); err == nil || !strings.Contains(err.Error(), "openssl rand") {
+		if _, err := openInProduction(cfg); err == nil || !strings.Contains(err.Error(), "openssl rand") {
 			t.Errorf("%+v: %v", cfg, err)
 		}
 	}
@@ -36,7 +135,7 @@ func TestProductionNeedsKeys(t *testing.T) {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := (Config{}).open(service.Host{}); (err == nil) != valid || err != nil && strings.Contains(err.Error(), key) {
+		if _, err := openInProduction(Config{NamesOnly: true}); (err == nil) != valid || err != nil && strings.Contains(err.Error(), key) {
 			t.Errorf("%q: %v", text, err)
 		}
 	}
@@ -126,31 +225,16 @@ func TestFloodDelaysOtherLanesLittle(t *testing.T) {
 	})
 }
 
-// newAccountRunner answers every request for a link as if a new account had just signed up with its address.
-type newAccountRunner struct{ email string }
-
-func (r *newAccountRunner) Run(context.Context, txn.Step) (*txn.Result, error) {
-	value, err := proto.Marshal(&pb.Outcome{User: &pb.User{Email: r.email}})
-	return &txn.Result{Value: value}, err
-}
-
-func TestManyAccountsCannotFloodAMailbox(t *testing.T) {
-	runner, sent, now := &newAccountRunner{}, 0, time.Now()
-	m := newMailer(service.Host{Runner: runner, Now: func() time.Time { return now }}, Config{Send: func(context.Context, Mail) error {
-		sent++
-		return nil
-	}})
-	for _, purpose := range []pb.Link_Purpose{pb.Link_CONFIRM, pb.Link_RESET} {
-		for _, address := range []string{"Ann+N@example.com", "ann@example.com", "bob@example.com"} {
-			sent = 0
-			for n := range 100 {
-				runner.email = strings.Replace(address, "N", fmt.Sprint(n), 1)
-				_ = m.deliver(t.Context(), &pb.MailInput{Purpose: purpose})
-			}
-			if sent != mailboxRate().burst {
-				t.Errorf("%s has got %d links to %s", address, sent, purpose)
-			}
+func TestTagsCannotFloodAMailbox(t *testing.T) {
+	m := newMailer(service.Host{Now: time.Now, DevelopmentDir: "."}, mail.New(mail.Config{}), nil)
+	admitted := 0
+	for n := range 100 {
+		if m.admit(fmt.Sprintf("Ann+%d@example.com", n)) == nil {
+			admitted++
 		}
+	}
+	if admitted != floodRate().burst || m.admit("ann@example.com") != nil || m.admit("bob+1@example.com") != nil {
+		t.Errorf("%d mails are admitted, or other mailboxes are affected", admitted)
 	}
 }
 

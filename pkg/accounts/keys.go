@@ -2,7 +2,9 @@ package accounts
 
 import (
 	"cmp"
+	"crypto/hkdf"
 	"crypto/rand"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -46,6 +48,12 @@ func readKeys(file, developmentDir string) (keys [][]byte, _ error) {
 		return nil, fmt.Errorf("%s has no key; %s", file, remedy)
 	}
 	return keys, nil
+}
+
+// deriveKey returns a key of 32 bytes for another purpose than signing access tokens.
+func deriveKey(key []byte, purpose string) []byte {
+	derived, _ := hkdf.Key(sha256.New, key, nil, "rkcy accounts: "+purpose, 32) // only a longer one can fail
+	return derived
 }
 
 // createKey writes a random key to a file, unless that exists. Edges that call it at the same time get the same key.

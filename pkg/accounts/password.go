@@ -1,17 +1,15 @@
 package accounts
 
 import (
-	"crypto/rand"
-	"crypto/subtle"
-	"encoding/base64"
 	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
 
 	"github.com/trustelem/zxcvbn/frequency"
-	"golang.org/x/crypto/argon2"
 	"golang.org/x/text/unicode/norm"
+
+	"github.com/rocketcycle/rocketcycle/pkg/accounts/internal/address"
 )
 
 const (
@@ -19,21 +17,26 @@ const (
 	maxPasswordLength = 256
 	// maxRepetitionLength is that of the longest repetition among the common passwords, "passwordpassword".
 	maxRepetitionLength = 16
-
-	// These are the parameters of Argon2id that OWASP recommends. A stored hash names them, so that a later release can
-	// raise them, but never chooses them: whoever could write one could otherwise exhaust an edge's memory.
-	argonMemoryKiB = 19 << 10
-	argonPasses    = 2
-	hashPrefix     = "$argon2id$v=19$m=19456,t=2,p=1$"
 )
 
-// checkNewPassword returns an error if a password must not be set. field is its name in the request.
-func checkNewPassword(field, password string) error {
+// checkNewPassword returns an error if a password must not be set for an account with the given address and name. field is
+// its name in the request.
+func checkNewPassword(field, password string, identifiers ...string) error {
 	if n := utf8.RuneCountInString(norm.NFC.String(password)); n < minPasswordLength || n > maxPasswordLength {
 		return errInvalid(field, "a password must have %d to %d characters", minPasswordLength, maxPasswordLength)
 	}
 	if isCommon(strings.ToLower(norm.NFKC.String(password))) {
 		return errInvalid(field, "this password is too common; choose another")
+	}
+	return checkDiffers(field, password, identifiers...)
+}
+
+// checkDiffers returns an error if a password is an address or a name, which are no secrets.
+func checkDiffers(field, password string, identifiers ...string) error {
+	for _, identifier := range identifiers {
+		if identifier != "" && address.Key(identifier) == address.Key(password) {
+			return errInvalid(field, "the password must differ from the address and the name")
+		}
 	}
 	return nil
 }
@@ -77,24 +80,4 @@ func isPattern(password string) bool {
 		}
 	}
 	return false
-}
-
-// hashPassword returns a hash with a new salt. Like passwordMatches, it must run in a hashQueue.
-func hashPassword(password string) string {
-	salt := make([]byte, 16)
-	_, _ = rand.Read(salt) // never fails, as documented
-	return hashWith(password, salt)
-}
-
-func hashWith(password string, salt []byte) string {
-	// Keyboards differ in how they encode the same characters.
-	key := argon2.IDKey([]byte(norm.NFKC.String(password)), salt, argonPasses, argonMemoryKiB, 1, 32)
-	return hashPrefix + base64.RawStdEncoding.EncodeToString(salt) + "$" + base64.RawStdEncoding.EncodeToString(key)
-}
-
-// passwordMatches reports whether hash is that of a password. It takes as long if hash is empty or malformed.
-func passwordMatches(password, hash string) bool {
-	encoded, _, _ := strings.Cut(strings.TrimPrefix(hash, hashPrefix), "$")
-	salt, _ := base64.RawStdEncoding.DecodeString(encoded) // the comparison fails if it is malformed
-	return subtle.ConstantTimeCompare([]byte(hashWith(password, salt)), []byte(hash)) == 1
 }

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
+
+	pb "github.com/rocketcycle/rocketcycle/pkg/accounts/internal/proto/rkcy/accounts/v1"
 )
 
 // rate describes a token bucket. The state of a bucket is a single time, at which it will be full again, so that an
@@ -18,23 +20,17 @@ type rate struct {
 // guessRate limits the wrong passwords for one account from one known device, or from all others together.
 func guessRate() rate { return rate{burst: 10, every: 6 * time.Minute} }
 
-// resetRate limits the mails to one account. It refills within the lifetime of a link, so whoever uses it up leaves a valid
-// link in the owner's mailbox.
-func resetRate() rate { return rate{burst: 3, every: resetLifetime} }
+// mailRate limits the links of one kind to one address. It refills within the lifetime of any link, so a stranger who uses
+// it up leaves a valid one in the mailbox.
+func mailRate() rate { return rate{burst: 5, every: 20 * time.Minute} }
 
-// confirmRate takes from the same bucket as resetRate, but leaves its last token. Otherwise whoever has signed up with a
-// stranger's address could keep the stranger from ever getting a reset.
-func confirmRate() rate { return rate{burst: resetRate().burst - 1, every: resetRate().every} }
-
-// mailboxRate limits the mails for one purpose to an address that is not confirmed, from all accounts together. It is
-// faster than resetRate, so no single account can use it up. Nor can a series of them use up the resets, because an account
-// cannot be deleted while it has a link for one.
-func mailboxRate() rate { return rate{burst: 20, every: 10 * time.Minute} }
+// floodRate limits the mails that mailRate does not: notices to one account, and links to the +tags of one mailbox.
+func floodRate() rate { return rate{burst: 20, every: 10 * time.Minute} }
 
 // refreshRate limits the refreshes of one login. Each load of a page makes one.
 func refreshRate() rate { return rate{burst: 100, every: 5 * time.Second} }
 
-// failureRate limits the wrong passwords and links from one IP address.
+// failureRate limits the wrong passwords, and the failed logins at a provider, from one IP address.
 func failureRate() rate { return rate{burst: 100, every: 10 * time.Second} }
 
 // wait returns the time until the bucket has a token, or 0.
@@ -55,7 +51,7 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// storedBucket is a bucket whose state is a field of an account.
+// storedBucket is a bucket whose state is a field of an instance.
 type storedBucket struct {
 	rate   rate
 	fullAt **timestamppb.Timestamp
@@ -63,6 +59,15 @@ type storedBucket struct {
 
 func (b storedBucket) wait(now time.Time) time.Duration {
 	return b.rate.wait((*b.fullAt).AsTime(), now)
+}
+
+// tryTake takes a token, or returns the refusal if there is none.
+func (b storedBucket) tryTake(now time.Time) (refusal *pb.Outcome) {
+	if wait := b.wait(now); wait > 0 {
+		return tooMany(wait)
+	}
+	b.take(now)
+	return nil
 }
 
 func (b storedBucket) take(now time.Time) {

@@ -4,9 +4,10 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"encoding/hex"
 	"errors"
 	"fmt"
-	"net/url"
+	"net/http"
 	"runtime"
 	"strings"
 	"sync"
@@ -15,82 +16,102 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/rocketcycle/rocketcycle/pkg/accounts/internal/proto/rkcy/accounts/v1"
+	"github.com/rocketcycle/rocketcycle/pkg/mail"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 // server is the part of the accounts that runs in one edge. Passwords and tokens never leave it, except for their client.
+// docs/reference/accounts.md describes its routes.
 type server struct {
-	host     service.Host
-	tokens   *accessTokens
-	revoked  *revocations
-	follower *follower
-	hashing  *hashQueue
-	mailer   *mailer
+	cfg       Config
+	host      service.Host
+	tokens    *accessTokens
+	revoked   *revocations
+	follower  *follower
+	hashing   *hashQueue
+	mailer    *mailer
+	providers []*provider
+	flows     flowSealer
+	// project tells this application's cookies from those of others on a developer's machine.
+	project string
+	// resets has the requests for a reset that have been answered, but not yet looked at.
+	resets chan resetRequest
 
 	failures, signUps, mails *addressLimit
 }
 
 // open implements service.Definition.Open.
-func (c Config) open(host service.Host) (service.Opened, error) {
-	if host.DevelopmentDir != "" {
-		c.LinkURL = cmp.Or(c.LinkURL, "http://localhost:11370/")
-	}
-	keys, err := readKeys(c.KeyFile, host.DevelopmentDir)
-	if err = errors.Join(err, c.validate()); err != nil {
+func open(host service.Host, cfg Config, application string, sender *mail.Sender) (service.Opened, error) {
+	cfg = cfg.withDefaults()
+	mailer := newMailer(host, sender, cfg.Send)
+	keys, keysErr := readKeys(cfg.KeyFile, host.DevelopmentDir)
+	providers, providersErr := openProviders(cfg.Providers)
+	err := errors.Join(keysErr, providersErr, cfg.validate(host.DevelopmentDir != "", mailer.isConfigured()))
+	if err != nil {
 		return service.Opened{}, fmt.Errorf("accounts: %w", err)
 	}
-	perHour := cmp.Or(c.SignUpsPerHour, 100)
-	hourly := rate{burst: perHour, every: time.Hour / time.Duration(perHour)}
+	hourly := rate{burst: cfg.SignUpsPerHour, every: time.Hour / time.Duration(cfg.SignUpsPerHour)}
 	s := &server{
-		host:     host,
-		revoked:  newRevocations(host.Now),
-		hashing:  newHashQueue(runtime.GOMAXPROCS(0)),
-		mailer:   newMailer(host, c),
-		failures: newAddressLimit(failureRate(), host.Now),
-		signUps:  newAddressLimit(hourly, host.Now),
-		mails:    newAddressLimit(hourly, host.Now),
+		cfg:       cfg,
+		host:      host,
+		revoked:   newRevocations(host.Now),
+		hashing:   newHashQueue(runtime.GOMAXPROCS(0)),
+		mailer:    mailer,
+		providers: providers,
+		flows:     newFlowSealer(keys),
+		project:   hex.EncodeToString(deriveKey(keys[0], "names of cookies")[:4]),
+		resets:    make(chan resetRequest, resetBacklog),
+		failures:  newAddressLimit(failureRate(), host.Now),
+		signUps:   newAddressLimit(hourly, host.Now),
+		mails:     newAddressLimit(hourly, host.Now),
 	}
 	s.follower = newFollower(host, s.revoked)
-	s.tokens = &accessTokens{keys: keys, now: host.Now, revoked: s.revoked}
+	s.tokens = &accessTokens{
+		keys: keys, now: host.Now, revoked: s.revoked,
+		audience: strings.TrimSpace(application + " " + cfg.LinkURL), started: host.Now(),
+	}
 	return service.Opened{
 		Tokens: &service.Tokens{Issuer: issuer, Prefix: accessPrefix(), Verify: s.tokens.verify},
 		Run:    s.run,
 		Ready:  s.follower.ready,
-		Routes: []service.Route{
-			s.route("signup", s.signUp),
-			s.route("login", s.logIn),
-			s.route("refresh", s.refresh),
-			s.route("logout", s.logOut),
-			s.route("change-password", s.changePassword),
-			s.route("delete-account", s.deleteAccount),
-			s.route("send-confirmation", s.sendConfirmation),
-			s.route("confirm", s.confirm),
-			s.route("send-reset", s.sendReset),
-			s.route("reset", s.reset),
-		},
+		Routes: s.routes(),
 	}, nil
 }
 
-func (c Config) validate() error {
-	if c.SignUpsPerHour < 0 {
-		return errors.New("SignUpsPerHour must not be negative")
+func (s *server) routes() []service.Route {
+	return []service.Route{
+		s.route("options", s.options),
+		s.route("signup", s.signUp),
+		s.route("login", s.logIn),
+		s.route("refresh", s.refresh),
+		s.route("logout", s.logOut),
+		s.route("change-password", s.changePassword),
+		s.route("change-email", s.changeEmail),
+		s.route("change-name", s.changeName),
+		s.route("delete-account", s.deleteAccount),
+		s.route("send-confirmation", s.sendConfirmation),
+		s.route("confirm", s.confirm),
+		s.route("send-reset", s.sendReset),
+		s.route("reset", s.reset),
+		s.route("unlock", s.unlock),
+		s.route("provider-start", s.startFlow),
+		s.route("provider-finish", s.finishFlow),
+		s.route("provider-unlink", s.unlinkProvider),
+		{
+			Pattern: "GET " + callbackPath("{provider}"), Public: true,
+			Handler: func(txn.Runner) http.Handler { return http.HandlerFunc(s.callback) },
+		},
 	}
-	if c.Send == nil {
-		return nil
-	}
-	// The address never comes from a request, whose Host header could send a victim's link to the attacker.
-	if u, err := url.Parse(c.LinkURL); err != nil || u.Scheme == "" || u.Host == "" || strings.Contains(c.LinkURL, "#") {
-		return fmt.Errorf("LinkURL is %q, but Send needs the absolute address of the page that handles links, without a #", c.LinkURL)
-	}
-	return nil
 }
+
+func (s *server) inDevelopment() bool { return s.host.DevelopmentDir != "" }
 
 func (s *server) run(ctx context.Context) {
 	var workers sync.WaitGroup
 	defer workers.Wait()
-	for range mailWorkers {
-		workers.Go(func() { s.mailer.work(ctx) })
+	for range resetWorkers {
+		workers.Go(func() { s.workOnResets(ctx) })
 	}
 	s.follower.run(ctx)
 }
@@ -122,11 +143,11 @@ func (l newLogin) hashes() *pb.NewLogin {
 
 // welcome returns the response for a login that has begun, and ends the one that its client had before.
 func (s *server) welcome(ctx context.Context, in *request, l newLogin, out *pb.Outcome) (*response, error) {
-	if old, ok := parseRefreshToken(in.RefreshToken); ok {
+	if old := in.login(); old != nil {
 		// A stale cookie must not block a login. If this fails, the old login ends when it has been idle for long enough.
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
-		_, _ = s.call(ctx, logOutFunction, &pb.LogOutInput{Token: old.presented()})
+		_, _ = s.call(ctx, logOutFunction, &pb.LogOutInput{Token: old})
 	}
 	l.refresh.account = keyOf(out.GetUser().GetId())
 	granted, err := s.grant(l.refresh, out)
@@ -135,6 +156,10 @@ func (s *server) welcome(ctx context.Context, in *request, l newLogin, out *pb.O
 	}
 	granted.RefreshToken = l.refresh.text()
 	granted.DeviceToken = l.device
+	if out.GetDisplaced() {
+		granted.Notice = "NEW_ACCOUNT"
+		s.mailer.notify(ctx, MailNewAccount, userOf(out.GetUser()), in.page)
+	}
 	return granted, nil
 }
 
@@ -145,5 +170,5 @@ func (s *server) grant(t refreshToken, out *pb.Outcome) (*response, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &response{User: new(userOf(out.GetUser())), AccessToken: access, ExpiresIn: int(expires.Sub(s.host.Now()).Seconds())}, nil
+	return &response{User: bodyOf(out.GetUser()), AccessToken: access, ExpiresIn: int(expires.Sub(s.host.Now()).Seconds())}, nil
 }

@@ -7,8 +7,12 @@ import (
 	"encoding/base64"
 	"errors"
 	"regexp"
+	"slices"
+	"strings"
 	"sync"
 	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/golang-jwt/jwt/v5"
 
@@ -23,12 +27,34 @@ func hashOf(secret string) []byte {
 	return sum[:16]
 }
 
-// These are the forms of the tokens that are made of an account's key and of secrets from rand.Text.
+// These are the forms of the tokens that are made of the result of encodeKey and of secrets from rand.Text.
 var (
-	refreshForm = regexp.MustCompile(`^([0-9a-f-]{36})\.([A-Z2-7]{26,64})\.([A-Z2-7]{26,64})$`)
-	linkForm    = regexp.MustCompile(`^([0-9a-f-]{36})\.([A-Z2-7]{26,64})$`)
+	keyForm     = regexp.MustCompile(`^[\w-]{1,64}$`)
+	refreshForm = regexp.MustCompile(`^(~?[\w-]+)\.([A-Z2-7]{26,64})\.([A-Z2-7]{26,64})$`)
+	linkForm    = regexp.MustCompile(`^(new\.)?(~?[\w-]+)\.([A-Z2-7]{26,64})$`)
 	deviceForm  = regexp.MustCompile(`^[A-Z2-7]{26,64}$`)
 )
+
+// maxKeyBytes is the size of the longest key that a token can name.
+const maxKeyBytes = 512
+
+// encodeKey makes a key fit for a cookie and a URL. Version 0.1.0 has let staff create accounts with any key.
+func encodeKey(key string) string {
+	if keyForm.MatchString(key) {
+		return key
+	}
+	return "~" + base64.RawURLEncoding.EncodeToString([]byte(key))
+}
+
+func decodeKey(text string) (key string, ok bool) {
+	encoded, isEncoded := strings.CutPrefix(text, "~")
+	if !isEncoded {
+		return text, keyForm.MatchString(text)
+	}
+	decoded, err := base64.RawURLEncoding.DecodeString(encoded)
+	key = string(decoded)
+	return key, err == nil && len(key) <= maxKeyBytes && utf8.ValidString(key) && !strings.ContainsFunc(key, unicode.IsControl)
+}
 
 // refreshToken is a parsed refresh token.
 type refreshToken struct {
@@ -46,10 +72,11 @@ func parseRefreshToken(text string) (_ refreshToken, ok bool) {
 	if parts == nil {
 		return refreshToken{}, false
 	}
-	return refreshToken{account: parts[1], family: parts[2], secret: parts[3]}, true
+	account, ok := decodeKey(parts[1])
+	return refreshToken{account: account, family: parts[2], secret: parts[3]}, ok
 }
 
-func (t refreshToken) text() string { return t.account + "." + t.family + "." + t.secret }
+func (t refreshToken) text() string { return encodeKey(t.account) + "." + t.family + "." + t.secret }
 
 // login returns the ID of the token's login, which is not secret.
 func (t refreshToken) login() string { return base64.RawURLEncoding.EncodeToString(hashOf(t.family)) }
@@ -62,6 +89,8 @@ const (
 	accessType = "rkcy-account+jwt"
 	// maxCachedTokens bounds the cache of verified tokens, to about 20 MB.
 	maxCachedTokens = 100_000
+	// upgradeTime is how long after its start an edge accepts tokens without an audience.
+	upgradeTime = 30 * time.Minute
 )
 
 // accessPrefix returns the header of every access token, by which an edge tells them from those of other issuers.
@@ -85,6 +114,10 @@ type accessTokens struct {
 	keys    [][]byte
 	now     func() time.Time
 	revoked *revocations
+	// audience keeps out the tokens of another application or environment that has been given the same key.
+	audience string
+	// started is when the edge has started.
+	started time.Time
 
 	mu sync.RWMutex
 	// cache saves parsing a token for each request. It has only valid tokens, under their hashes.
@@ -93,7 +126,10 @@ type accessTokens struct {
 
 func (t *accessTokens) issue(account, login string, expires time.Time) (string, error) {
 	token := jwt.NewWithClaims(jwt.SigningMethodHS256, accessClaims{
-		Login: login, RegisteredClaims: jwt.RegisteredClaims{Subject: account, ExpiresAt: jwt.NewNumericDate(expires)},
+		Login: login,
+		RegisteredClaims: jwt.RegisteredClaims{
+			Subject: account, Audience: jwt.ClaimStrings{t.audience}, ExpiresAt: jwt.NewNumericDate(expires),
+		},
 	})
 	token.Header["typ"] = accessType
 	return token.SignedString(t.keys[0])
@@ -130,10 +166,17 @@ func (t *accessTokens) parse(token string) (verified, error) {
 	switch {
 	case errors.Is(err, jwt.ErrTokenExpired):
 		return verified{}, txn.Errorf(errcode.Unauthenticated, "the token has expired")
-	case err != nil:
+	case err != nil || !t.isMeantForUs(claims):
 		return verified{}, txn.Errorf(errcode.Unauthenticated, "the token is not valid; refresh it")
 	}
 	return verified{account: claims.Subject, login: claims.Login, expires: claims.ExpiresAt.Time}, nil
+}
+
+func (t *accessTokens) isMeantForUs(claims accessClaims) bool {
+	if len(claims.Audience) == 0 { // the edges of version 0.1.0 issue such tokens until an upgrade has replaced the last one
+		return claims.ExpiresAt.Before(t.started.Add(upgradeTime))
+	}
+	return slices.Contains(claims.Audience, t.audience)
 }
 
 func (t *accessTokens) remember(digest [sha256.Size]byte, v verified) {

@@ -14,7 +14,7 @@ import (
 func TestAccountsAreCheckedAtStartup(t *testing.T) {
 	t.Setenv(accounts.EnvKeyFile, "")
 	var app platform.Application
-	accounts.Add(&app, accounts.Config{})
+	accounts.Add(&app, accounts.Config{NamesOnly: true})
 	authenticating := dispatch.Config{Authenticator: devtoken.New()}
 	for want, cfg := range map[string]server.Config{
 		"there is no key":              {Config: authenticating},

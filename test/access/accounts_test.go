@@ -40,6 +40,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/accounts"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
+	"github.com/rocketcycle/rocketcycle/pkg/mail"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	attemptsv1 "github.com/rocketcycle/rocketcycle/test/access/proto/attempts/v1"
 )
@@ -80,8 +81,10 @@ func startAccounts(t testing.TB, level slog.Level, settings string) *accountsPla
 	accounts.Add(&application, accounts.Config{
 		KeyFile: filepath.Join(dir, "accounts.key"), LinkURL: "https://app.example/",
 		Send: func(_ context.Context, m accounts.Mail) error {
-			p.links <- m.Link[strings.Index(m.Link, "=")+1:]
-			return fmt.Errorf("the mail service quotes %s", m.Link)
+			if m.Link != "" {
+				p.links <- m.Link[strings.Index(m.Link, "=")+1:]
+			}
+			return fmt.Errorf("%w: the mail service quotes %s", mail.ErrRecipient, m.Link)
 		},
 	})
 	app := node.Application(application)
@@ -243,12 +246,12 @@ func TestAccountsKeepTheirSecrets(t *testing.T) {
 	}
 	link := func() string {
 		token := <-p.links
-		secrets = append(secrets, token[strings.Index(token, ".")+1:])
+		secrets = append(secrets, token[strings.LastIndex(token, ".")+1:])
 		return token
 	}
 	const email = "ann@example.com"
 	call("signup", map[string]any{"email": email, "password": passwords[0]}, http.StatusOK)
-	call("confirm", map[string]any{"token": link()}, http.StatusOK)
+	call("confirm", map[string]any{"token": link(), "password": passwords[0]}, http.StatusOK)
 	call("login", map[string]any{"email": email, "password": passwords[1]}, http.StatusForbidden)
 	call("login", map[string]any{"email": email, "password": passwords[0]}, http.StatusOK)
 	call("login", map[string]any{"name": passwords[4]}, http.StatusForbidden)
@@ -256,6 +259,10 @@ func TestAccountsKeepTheirSecrets(t *testing.T) {
 	call("change-password", map[string]any{"password": passwords[0], "new_password": passwords[2]}, http.StatusOK)
 	call("send-reset", map[string]any{"email": email}, http.StatusOK)
 	call("reset", map[string]any{"token": link(), "new_password": passwords[3]}, http.StatusOK)
+	call("change-email", map[string]any{"password": passwords[3], "new_email": "next@example.com"}, http.StatusOK)
+	link()
+	call("signup", map[string]any{"email": "pending@example.com", "password": passwords[0]}, http.StatusOK)
+	link()
 
 	response, _ := p.send(http.MethodPost, "/auth/signup",
 		map[string]any{"cookies": true, "name": "the last user", "password": passwords[0]})
@@ -317,10 +324,14 @@ func testHashIsNeverRevealed(t *testing.T, p *accountsPlatform, account string) 
 			}
 		}
 	}
+	if text := get(http.MethodGet, "/v1/platform/instances/user_mailbox", nil); !strings.Contains(text, "pending@example.com") {
+		t.Errorf("the mailboxes are %s", text)
+	}
 	get(http.MethodPost, "/rkcy.edge.v1.ReadService/Read", map[string]any{"concern": "user_account", "keys": []string{account}})
 	get(http.MethodGet, "/v1/platform/instances/user_account/"+account, nil)
 	get(http.MethodGet, "/v1/platform/instances/user_account/"+account+"/history", nil)
 	history := get(http.MethodGet, "/v1/platform/transactions:search?concern=user_account", nil)
+	history += get(http.MethodGet, "/v1/platform/transactions:search?concern=user_mailbox", nil)
 	found := regexp.MustCompile(`"(?:txn_)?id": ?"([0-9a-f-]{36})"`).FindAllStringSubmatch(history, -1)
 	for _, id := range found {
 		get(http.MethodGet, "/v1/platform/transactions/"+id[1], nil)

@@ -80,7 +80,7 @@ func (p *project) place(name string) string {
 	case path.Base(name) == "gitkeep":
 		return path.Join(path.Dir(name), ".gitkeep")
 	case p.Empty && strings.HasPrefix(name, "db/migrations/"): // the sample's migration is not there
-		return strings.Replace(name, "00002", "00001", 1)
+		return strings.NewReplacer("00002", "00001", "00003", "00002").Replace(name)
 	case strings.HasPrefix(name, "proto/"):
 		return path.Join("proto", p.ProtoPackage, "v1", strings.TrimPrefix(name, "proto/"))
 	}

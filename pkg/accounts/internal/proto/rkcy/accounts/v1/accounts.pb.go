@@ -34,6 +34,9 @@ const (
 	Link_PURPOSE_UNSPECIFIED Link_Purpose = 0
 	Link_CONFIRM             Link_Purpose = 1
 	Link_RESET               Link_Purpose = 2
+	Link_CHANGE_EMAIL        Link_Purpose = 3
+	// It has confirmed the address, and is kept so that a second click is no error.
+	Link_USED Link_Purpose = 4
 )
 
 // Enum value maps for Link_Purpose.
@@ -42,11 +45,15 @@ var (
 		0: "PURPOSE_UNSPECIFIED",
 		1: "CONFIRM",
 		2: "RESET",
+		3: "CHANGE_EMAIL",
+		4: "USED",
 	}
 	Link_Purpose_value = map[string]int32{
 		"PURPOSE_UNSPECIFIED": 0,
 		"CONFIRM":             1,
 		"RESET":               2,
+		"CHANGE_EMAIL":        3,
+		"USED":                4,
 	}
 )
 
@@ -74,7 +81,7 @@ func (x Link_Purpose) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Link_Purpose.Descriptor instead.
 func (Link_Purpose) EnumDescriptor() ([]byte, []int) {
-	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{4, 0}
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{9, 0}
 }
 
 type Outcome_Refusal int32
@@ -86,6 +93,10 @@ const (
 	Outcome_ACCOUNT_DISABLED  Outcome_Refusal = 3
 	Outcome_NOT_LOGGED_IN     Outcome_Refusal = 4
 	Outcome_INVALID_LINK      Outcome_Refusal = 5
+	Outcome_PASSWORD_REQUIRED Outcome_Refusal = 6
+	Outcome_REAUTHENTICATE    Outcome_Refusal = 7
+	// The edge has compared a guess with a hash that has been replaced since.
+	Outcome_STALE_GUESS Outcome_Refusal = 8
 )
 
 // Enum value maps for Outcome_Refusal.
@@ -97,6 +108,9 @@ var (
 		3: "ACCOUNT_DISABLED",
 		4: "NOT_LOGGED_IN",
 		5: "INVALID_LINK",
+		6: "PASSWORD_REQUIRED",
+		7: "REAUTHENTICATE",
+		8: "STALE_GUESS",
 	}
 	Outcome_Refusal_value = map[string]int32{
 		"NONE":              0,
@@ -105,6 +119,9 @@ var (
 		"ACCOUNT_DISABLED":  3,
 		"NOT_LOGGED_IN":     4,
 		"INVALID_LINK":      5,
+		"PASSWORD_REQUIRED": 6,
+		"REAUTHENTICATE":    7,
+		"STALE_GUESS":       8,
 	}
 )
 
@@ -132,7 +149,7 @@ func (x Outcome_Refusal) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Outcome_Refusal.Descriptor instead.
 func (Outcome_Refusal) EnumDescriptor() ([]byte, []int) {
-	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{19, 0}
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{29, 0}
 }
 
 // UserAccount is all that is stored about one user. It has no visibility rule, so no end user can read it.
@@ -146,17 +163,22 @@ type UserAccount struct {
 	Name           string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	EmailConfirmed bool                   `protobuf:"varint,4,opt,name=email_confirmed,json=emailConfirmed,proto3" json:"email_confirmed,omitempty"`
 	Disabled       bool                   `protobuf:"varint,5,opt,name=disabled,proto3" json:"disabled,omitempty"`
-	// Argon2id, in the PHC string format.
+	// Argon2 in the PHC string format, or bcrypt. It is empty if the user has no password.
 	PasswordHash string `protobuf:"bytes,6,opt,name=password_hash,json=passwordHash,proto3" json:"password_hash,omitempty"`
 	// The least recently used one is first.
 	Logins []*Login `protobuf:"bytes,7,rep,name=logins,proto3" json:"logins,omitempty"`
 	// The clients that have logged in before. The least recently used one is first.
 	Devices []*Device `protobuf:"bytes,8,rep,name=devices,proto3" json:"devices,omitempty"`
-	// At most one for each purpose.
+	// The oldest one is first.
 	Links []*Link `protobuf:"bytes,9,rep,name=links,proto3" json:"links,omitempty"`
 	// Limits the wrong passwords from all other clients together.
 	GuessesFullAt *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=guesses_full_at,json=guessesFullAt,proto3" json:"guesses_full_at,omitempty"`
-	MailsFullAt   *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=mails_full_at,json=mailsFullAt,proto3" json:"mails_full_at,omitempty"`
+	// Limits the links that reset the password.
+	MailsFullAt *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=mails_full_at,json=mailsFullAt,proto3" json:"mails_full_at,omitempty"`
+	// The users of providers who may log in to this account.
+	Identities []*Identity `protobuf:"bytes,12,rep,name=identities,proto3" json:"identities,omitempty"`
+	// The address that this account has lost to another. See AccountService.Restore.
+	FormerEmail   string `protobuf:"bytes,13,opt,name=former_email,json=formerEmail,proto3" json:"former_email,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -268,6 +290,363 @@ func (x *UserAccount) GetMailsFullAt() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *UserAccount) GetIdentities() []*Identity {
+	if x != nil {
+		return x.Identities
+	}
+	return nil
+}
+
+func (x *UserAccount) GetFormerEmail() string {
+	if x != nil {
+		return x.FormerEmail
+	}
+	return ""
+}
+
+// Identity is a user of an OpenID provider.
+type Identity struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the provider in the configuration.
+	Provider string `protobuf:"bytes,1,opt,name=provider,proto3" json:"provider,omitempty"`
+	Issuer   string `protobuf:"bytes,2,opt,name=issuer,proto3" json:"issuer,omitempty"`
+	Subject  string `protobuf:"bytes,3,opt,name=subject,proto3" json:"subject,omitempty"`
+	// It was linked by someone who was logged in, and who may have stolen the password.
+	ByRequest     bool `protobuf:"varint,4,opt,name=by_request,json=byRequest,proto3" json:"by_request,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Identity) Reset() {
+	*x = Identity{}
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Identity) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Identity) ProtoMessage() {}
+
+func (x *Identity) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Identity.ProtoReflect.Descriptor instead.
+func (*Identity) Descriptor() ([]byte, []int) {
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Identity) GetProvider() string {
+	if x != nil {
+		return x.Provider
+	}
+	return ""
+}
+
+func (x *Identity) GetIssuer() string {
+	if x != nil {
+		return x.Issuer
+	}
+	return ""
+}
+
+func (x *Identity) GetSubject() string {
+	if x != nil {
+		return x.Subject
+	}
+	return ""
+}
+
+func (x *Identity) GetByRequest() bool {
+	if x != nil {
+		return x.ByRequest
+	}
+	return false
+}
+
+// IdentityOwner leads from an Identity to its account. It is void unless that account lists the identity.
+type IdentityOwner struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A hash of the issuer and the subject.
+	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Account       string `protobuf:"bytes,2,opt,name=account,proto3" json:"account,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IdentityOwner) Reset() {
+	*x = IdentityOwner{}
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IdentityOwner) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IdentityOwner) ProtoMessage() {}
+
+func (x *IdentityOwner) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IdentityOwner.ProtoReflect.Descriptor instead.
+func (*IdentityOwner) Descriptor() ([]byte, []int) {
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *IdentityOwner) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *IdentityOwner) GetAccount() string {
+	if x != nil {
+		return x.Account
+	}
+	return ""
+}
+
+// Mailbox is an address to which links have been sent within a day, and whose owner may not have asked for them.
+type Mailbox struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The normal form of the address.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The oldest one is first.
+	SignUps       []*PendingSignUp       `protobuf:"bytes,2,rep,name=sign_ups,json=signUps,proto3" json:"sign_ups,omitempty"`
+	SignUpsFullAt *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=sign_ups_full_at,json=signUpsFullAt,proto3" json:"sign_ups_full_at,omitempty"`
+	// Limits the links with which existing accounts ask for this address.
+	ConfirmationsFullAt *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=confirmations_full_at,json=confirmationsFullAt,proto3" json:"confirmations_full_at,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
+}
+
+func (x *Mailbox) Reset() {
+	*x = Mailbox{}
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Mailbox) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Mailbox) ProtoMessage() {}
+
+func (x *Mailbox) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Mailbox.ProtoReflect.Descriptor instead.
+func (*Mailbox) Descriptor() ([]byte, []int) {
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Mailbox) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Mailbox) GetSignUps() []*PendingSignUp {
+	if x != nil {
+		return x.SignUps
+	}
+	return nil
+}
+
+func (x *Mailbox) GetSignUpsFullAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.SignUpsFullAt
+	}
+	return nil
+}
+
+func (x *Mailbox) GetConfirmationsFullAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ConfirmationsFullAt
+	}
+	return nil
+}
+
+// PendingSignUp is a form that waits for its link.
+type PendingSignUp struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Form  *SignUpForm            `protobuf:"bytes,1,opt,name=form,proto3" json:"form,omitempty"`
+	Link  []byte                 `protobuf:"bytes,2,opt,name=link,proto3" json:"link,omitempty"`
+	// The client that has sent the form.
+	Device        []byte                 `protobuf:"bytes,3,opt,name=device,proto3" json:"device,omitempty"`
+	Expires       *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=expires,proto3" json:"expires,omitempty"`
+	GuessesFullAt *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=guesses_full_at,json=guessesFullAt,proto3" json:"guesses_full_at,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PendingSignUp) Reset() {
+	*x = PendingSignUp{}
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PendingSignUp) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PendingSignUp) ProtoMessage() {}
+
+func (x *PendingSignUp) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PendingSignUp.ProtoReflect.Descriptor instead.
+func (*PendingSignUp) Descriptor() ([]byte, []int) {
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *PendingSignUp) GetForm() *SignUpForm {
+	if x != nil {
+		return x.Form
+	}
+	return nil
+}
+
+func (x *PendingSignUp) GetLink() []byte {
+	if x != nil {
+		return x.Link
+	}
+	return nil
+}
+
+func (x *PendingSignUp) GetDevice() []byte {
+	if x != nil {
+		return x.Device
+	}
+	return nil
+}
+
+func (x *PendingSignUp) GetExpires() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Expires
+	}
+	return nil
+}
+
+func (x *PendingSignUp) GetGuessesFullAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.GuessesFullAt
+	}
+	return nil
+}
+
+type SignUpForm struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Email         string                 `protobuf:"bytes,1,opt,name=email,proto3" json:"email,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	PasswordHash  string                 `protobuf:"bytes,3,opt,name=password_hash,json=passwordHash,proto3" json:"password_hash,omitempty"`
+	Details       map[string]string      `protobuf:"bytes,4,rep,name=details,proto3" json:"details,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SignUpForm) Reset() {
+	*x = SignUpForm{}
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SignUpForm) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SignUpForm) ProtoMessage() {}
+
+func (x *SignUpForm) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SignUpForm.ProtoReflect.Descriptor instead.
+func (*SignUpForm) Descriptor() ([]byte, []int) {
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *SignUpForm) GetEmail() string {
+	if x != nil {
+		return x.Email
+	}
+	return ""
+}
+
+func (x *SignUpForm) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SignUpForm) GetPasswordHash() string {
+	if x != nil {
+		return x.PasswordHash
+	}
+	return ""
+}
+
+func (x *SignUpForm) GetDetails() map[string]string {
+	if x != nil {
+		return x.Details
+	}
+	return nil
+}
+
 // Login is one client's time between logging in and logging out.
 type Login struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -280,13 +659,17 @@ type Login struct {
 	// When its latest access token expires.
 	AccessExpires   *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=access_expires,json=accessExpires,proto3" json:"access_expires,omitempty"`
 	RefreshesFullAt *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=refreshes_full_at,json=refreshesFullAt,proto3" json:"refreshes_full_at,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// A login of version 0.1.0 gets this time with its next refresh.
+	Began *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=began,proto3" json:"began,omitempty"`
+	// When its user has last proved who they are. At a provider, that can be long before the login began.
+	Authenticated *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=authenticated,proto3" json:"authenticated,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Login) Reset() {
 	*x = Login{}
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[1]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -298,7 +681,7 @@ func (x *Login) String() string {
 func (*Login) ProtoMessage() {}
 
 func (x *Login) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[1]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -311,7 +694,7 @@ func (x *Login) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Login.ProtoReflect.Descriptor instead.
 func (*Login) Descriptor() ([]byte, []int) {
-	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{1}
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Login) GetId() string {
@@ -349,6 +732,20 @@ func (x *Login) GetRefreshesFullAt() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *Login) GetBegan() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Began
+	}
+	return nil
+}
+
+func (x *Login) GetAuthenticated() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Authenticated
+	}
+	return nil
+}
+
 type RefreshToken struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Hash          []byte                 `protobuf:"bytes,1,opt,name=hash,proto3" json:"hash,omitempty"`
@@ -359,7 +756,7 @@ type RefreshToken struct {
 
 func (x *RefreshToken) Reset() {
 	*x = RefreshToken{}
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[2]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -371,7 +768,7 @@ func (x *RefreshToken) String() string {
 func (*RefreshToken) ProtoMessage() {}
 
 func (x *RefreshToken) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[2]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -384,7 +781,7 @@ func (x *RefreshToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshToken.ProtoReflect.Descriptor instead.
 func (*RefreshToken) Descriptor() ([]byte, []int) {
-	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{2}
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RefreshToken) GetHash() []byte {
@@ -411,7 +808,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[3]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -423,7 +820,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[3]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -436,7 +833,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{3}
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Device) GetHash() []byte {
@@ -459,7 +856,7 @@ type Link struct {
 	Purpose Link_Purpose           `protobuf:"varint,1,opt,name=purpose,proto3,enum=rkcy.accounts.v1.Link_Purpose" json:"purpose,omitempty"`
 	Hash    []byte                 `protobuf:"bytes,2,opt,name=hash,proto3" json:"hash,omitempty"`
 	Expires *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=expires,proto3" json:"expires,omitempty"`
-	// The address to which it was sent. The link is void if staff change the account's address.
+	// The address to which it was sent. Except for CHANGE_EMAIL, the link is void if staff change the account's address.
 	Email         string `protobuf:"bytes,4,opt,name=email,proto3" json:"email,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -467,7 +864,7 @@ type Link struct {
 
 func (x *Link) Reset() {
 	*x = Link{}
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[4]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -479,7 +876,7 @@ func (x *Link) String() string {
 func (*Link) ProtoMessage() {}
 
 func (x *Link) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[4]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -492,7 +889,7 @@ func (x *Link) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Link.ProtoReflect.Descriptor instead.
 func (*Link) Descriptor() ([]byte, []int) {
-	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{4}
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Link) GetPurpose() Link_Purpose {
@@ -538,7 +935,7 @@ type RevocationPage struct {
 
 func (x *RevocationPage) Reset() {
 	*x = RevocationPage{}
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[5]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -550,7 +947,7 @@ func (x *RevocationPage) String() string {
 func (*RevocationPage) ProtoMessage() {}
 
 func (x *RevocationPage) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[5]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -563,7 +960,7 @@ func (x *RevocationPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevocationPage.ProtoReflect.Descriptor instead.
 func (*RevocationPage) Descriptor() ([]byte, []int) {
-	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{5}
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RevocationPage) GetId() string {
@@ -604,7 +1001,7 @@ type Revocation struct {
 
 func (x *Revocation) Reset() {
 	*x = Revocation{}
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[6]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -616,7 +1013,7 @@ func (x *Revocation) String() string {
 func (*Revocation) ProtoMessage() {}
 
 func (x *Revocation) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[6]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -629,7 +1026,7 @@ func (x *Revocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Revocation.ProtoReflect.Descriptor instead.
 func (*Revocation) Descriptor() ([]byte, []int) {
-	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{6}
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Revocation) GetLogin() string {
@@ -656,7 +1053,7 @@ type AccountRequest struct {
 
 func (x *AccountRequest) Reset() {
 	*x = AccountRequest{}
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[7]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -668,7 +1065,7 @@ func (x *AccountRequest) String() string {
 func (*AccountRequest) ProtoMessage() {}
 
 func (x *AccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[7]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -681,7 +1078,7 @@ func (x *AccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountRequest.ProtoReflect.Descriptor instead.
 func (*AccountRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{7}
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *AccountRequest) GetId() string {
@@ -699,13 +1096,16 @@ type User struct {
 	Name           string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	EmailConfirmed bool   `protobuf:"varint,4,opt,name=email_confirmed,json=emailConfirmed,proto3" json:"email_confirmed,omitempty"`
 	Disabled       bool   `protobuf:"varint,5,opt,name=disabled,proto3" json:"disabled,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	HasPassword    bool   `protobuf:"varint,6,opt,name=has_password,json=hasPassword,proto3" json:"has_password,omitempty"`
+	// The names of the providers with which the user can log in.
+	Providers     []string `protobuf:"bytes,7,rep,name=providers,proto3" json:"providers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[8]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -717,7 +1117,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[8]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -730,7 +1130,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{8}
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *User) GetId() string {
@@ -768,6 +1168,20 @@ func (x *User) GetDisabled() bool {
 	return false
 }
 
+func (x *User) GetHasPassword() bool {
+	if x != nil {
+		return x.HasPassword
+	}
+	return false
+}
+
+func (x *User) GetProviders() []string {
+	if x != nil {
+		return x.Providers
+	}
+	return nil
+}
+
 // NewLogin has the hashes of the secrets that the edge has generated for a login.
 type NewLogin struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -780,7 +1194,7 @@ type NewLogin struct {
 
 func (x *NewLogin) Reset() {
 	*x = NewLogin{}
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[9]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -792,7 +1206,7 @@ func (x *NewLogin) String() string {
 func (*NewLogin) ProtoMessage() {}
 
 func (x *NewLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[9]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -805,7 +1219,7 @@ func (x *NewLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewLogin.ProtoReflect.Descriptor instead.
 func (*NewLogin) Descriptor() ([]byte, []int) {
-	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{9}
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *NewLogin) GetId() string {
@@ -841,7 +1255,7 @@ type PresentedToken struct {
 
 func (x *PresentedToken) Reset() {
 	*x = PresentedToken{}
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[10]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -853,7 +1267,7 @@ func (x *PresentedToken) String() string {
 func (*PresentedToken) ProtoMessage() {}
 
 func (x *PresentedToken) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[10]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -866,7 +1280,7 @@ func (x *PresentedToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PresentedToken.ProtoReflect.Descriptor instead.
 func (*PresentedToken) Descriptor() ([]byte, []int) {
-	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{10}
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PresentedToken) GetAccount() string {
@@ -890,20 +1304,22 @@ func (x *PresentedToken) GetRefresh() []byte {
 	return nil
 }
 
+// SignUpInput creates an account that has only a name.
 type SignUpInput struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Email         string                 `protobuf:"bytes,1,opt,name=email,proto3" json:"email,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	PasswordHash  string                 `protobuf:"bytes,3,opt,name=password_hash,json=passwordHash,proto3" json:"password_hash,omitempty"`
-	Details       map[string]string      `protobuf:"bytes,4,rep,name=details,proto3" json:"details,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Login         *NewLogin              `protobuf:"bytes,5,opt,name=login,proto3" json:"login,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// It is refused. Only an edge of version 0.1.0 sets it.
+	Email         string            `protobuf:"bytes,1,opt,name=email,proto3" json:"email,omitempty"`
+	Name          string            `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	PasswordHash  string            `protobuf:"bytes,3,opt,name=password_hash,json=passwordHash,proto3" json:"password_hash,omitempty"`
+	Details       map[string]string `protobuf:"bytes,4,rep,name=details,proto3" json:"details,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Login         *NewLogin         `protobuf:"bytes,5,opt,name=login,proto3" json:"login,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SignUpInput) Reset() {
 	*x = SignUpInput{}
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[11]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -915,7 +1331,7 @@ func (x *SignUpInput) String() string {
 func (*SignUpInput) ProtoMessage() {}
 
 func (x *SignUpInput) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[11]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -928,7 +1344,7 @@ func (x *SignUpInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignUpInput.ProtoReflect.Descriptor instead.
 func (*SignUpInput) Descriptor() ([]byte, []int) {
-	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{11}
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SignUpInput) GetEmail() string {
@@ -966,6 +1382,145 @@ func (x *SignUpInput) GetLogin() *NewLogin {
 	return nil
 }
 
+type RequestSignUpInput struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Form          *SignUpForm            `protobuf:"bytes,1,opt,name=form,proto3" json:"form,omitempty"`
+	Link          []byte                 `protobuf:"bytes,2,opt,name=link,proto3" json:"link,omitempty"`
+	Device        []byte                 `protobuf:"bytes,3,opt,name=device,proto3" json:"device,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RequestSignUpInput) Reset() {
+	*x = RequestSignUpInput{}
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RequestSignUpInput) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RequestSignUpInput) ProtoMessage() {}
+
+func (x *RequestSignUpInput) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RequestSignUpInput.ProtoReflect.Descriptor instead.
+func (*RequestSignUpInput) Descriptor() ([]byte, []int) {
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *RequestSignUpInput) GetForm() *SignUpForm {
+	if x != nil {
+		return x.Form
+	}
+	return nil
+}
+
+func (x *RequestSignUpInput) GetLink() []byte {
+	if x != nil {
+		return x.Link
+	}
+	return nil
+}
+
+func (x *RequestSignUpInput) GetDevice() []byte {
+	if x != nil {
+		return x.Device
+	}
+	return nil
+}
+
+type FinishSignUpInput struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Link  *PresentedLink         `protobuf:"bytes,1,opt,name=link,proto3" json:"link,omitempty"`
+	Login *NewLogin              `protobuf:"bytes,2,opt,name=login,proto3" json:"login,omitempty"`
+	// Set if another client has sent the link's form.
+	Guess *Guess `protobuf:"bytes,3,opt,name=guess,proto3" json:"guess,omitempty"`
+	// Replaces the name in that form.
+	Name string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	// Replaces the whole form.
+	Form          *SignUpForm `protobuf:"bytes,5,opt,name=form,proto3" json:"form,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FinishSignUpInput) Reset() {
+	*x = FinishSignUpInput{}
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FinishSignUpInput) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FinishSignUpInput) ProtoMessage() {}
+
+func (x *FinishSignUpInput) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FinishSignUpInput.ProtoReflect.Descriptor instead.
+func (*FinishSignUpInput) Descriptor() ([]byte, []int) {
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *FinishSignUpInput) GetLink() *PresentedLink {
+	if x != nil {
+		return x.Link
+	}
+	return nil
+}
+
+func (x *FinishSignUpInput) GetLogin() *NewLogin {
+	if x != nil {
+		return x.Login
+	}
+	return nil
+}
+
+func (x *FinishSignUpInput) GetGuess() *Guess {
+	if x != nil {
+		return x.Guess
+	}
+	return nil
+}
+
+func (x *FinishSignUpInput) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *FinishSignUpInput) GetForm() *SignUpForm {
+	if x != nil {
+		return x.Form
+	}
+	return nil
+}
+
 // LookupInput selects an account by one of its first three fields.
 type LookupInput struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -979,7 +1534,7 @@ type LookupInput struct {
 
 func (x *LookupInput) Reset() {
 	*x = LookupInput{}
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[12]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -991,7 +1546,7 @@ func (x *LookupInput) String() string {
 func (*LookupInput) ProtoMessage() {}
 
 func (x *LookupInput) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[12]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1004,7 +1559,7 @@ func (x *LookupInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LookupInput.ProtoReflect.Descriptor instead.
 func (*LookupInput) Descriptor() ([]byte, []int) {
-	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{12}
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *LookupInput) GetEmail() string {
@@ -1049,7 +1604,7 @@ type Guess struct {
 
 func (x *Guess) Reset() {
 	*x = Guess{}
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[13]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1061,7 +1616,7 @@ func (x *Guess) String() string {
 func (*Guess) ProtoMessage() {}
 
 func (x *Guess) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[13]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1074,7 +1629,7 @@ func (x *Guess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Guess.ProtoReflect.Descriptor instead.
 func (*Guess) Descriptor() ([]byte, []int) {
-	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{13}
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Guess) GetAccount() string {
@@ -1105,21 +1660,22 @@ func (x *Guess) GetComparedWith() []byte {
 	return nil
 }
 
-// PasswordInput is a request that needs the user's password.
+// PasswordInput logs in.
 type PasswordInput struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Guess *Guess                 `protobuf:"bytes,1,opt,name=guess,proto3" json:"guess,omitempty"`
-	// Not set if the account is to be deleted.
-	Login *NewLogin `protobuf:"bytes,2,opt,name=login,proto3" json:"login,omitempty"`
-	// Set if the password is to be changed.
+	Login *NewLogin              `protobuf:"bytes,2,opt,name=login,proto3" json:"login,omitempty"`
+	// It is refused. Only an edge of version 0.1.0 sets it.
 	NewPasswordHash string `protobuf:"bytes,3,opt,name=new_password_hash,json=newPasswordHash,proto3" json:"new_password_hash,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// A hash of the guess, which replaces an imported one.
+	Rehash        string `protobuf:"bytes,4,opt,name=rehash,proto3" json:"rehash,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PasswordInput) Reset() {
 	*x = PasswordInput{}
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[14]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1131,7 +1687,7 @@ func (x *PasswordInput) String() string {
 func (*PasswordInput) ProtoMessage() {}
 
 func (x *PasswordInput) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[14]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1144,7 +1700,7 @@ func (x *PasswordInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PasswordInput.ProtoReflect.Descriptor instead.
 func (*PasswordInput) Descriptor() ([]byte, []int) {
-	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{14}
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PasswordInput) GetGuess() *Guess {
@@ -1168,6 +1724,285 @@ func (x *PasswordInput) GetNewPasswordHash() string {
 	return ""
 }
 
+func (x *PasswordInput) GetRehash() string {
+	if x != nil {
+		return x.Rehash
+	}
+	return ""
+}
+
+// ChangeInput is a request that needs a fresh authentication.
+type ChangeInput struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Token *PresentedToken        `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
+	// Not set if the account has no password.
+	Guess *Guess `protobuf:"bytes,2,opt,name=guess,proto3" json:"guess,omitempty"`
+	// Types that are valid to be assigned to Change:
+	//
+	//	*ChangeInput_Password_
+	//	*ChangeInput_Email_
+	//	*ChangeInput_Name
+	//	*ChangeInput_Unlink
+	//	*ChangeInput_Delete
+	//	*ChangeInput_Check
+	Change        isChangeInput_Change `protobuf_oneof:"change"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeInput) Reset() {
+	*x = ChangeInput{}
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeInput) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeInput) ProtoMessage() {}
+
+func (x *ChangeInput) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeInput.ProtoReflect.Descriptor instead.
+func (*ChangeInput) Descriptor() ([]byte, []int) {
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *ChangeInput) GetToken() *PresentedToken {
+	if x != nil {
+		return x.Token
+	}
+	return nil
+}
+
+func (x *ChangeInput) GetGuess() *Guess {
+	if x != nil {
+		return x.Guess
+	}
+	return nil
+}
+
+func (x *ChangeInput) GetChange() isChangeInput_Change {
+	if x != nil {
+		return x.Change
+	}
+	return nil
+}
+
+func (x *ChangeInput) GetPassword() *ChangeInput_Password {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeInput_Password_); ok {
+			return x.Password
+		}
+	}
+	return nil
+}
+
+func (x *ChangeInput) GetEmail() *ChangeInput_Email {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeInput_Email_); ok {
+			return x.Email
+		}
+	}
+	return nil
+}
+
+func (x *ChangeInput) GetName() string {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeInput_Name); ok {
+			return x.Name
+		}
+	}
+	return ""
+}
+
+func (x *ChangeInput) GetUnlink() string {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeInput_Unlink); ok {
+			return x.Unlink
+		}
+	}
+	return ""
+}
+
+func (x *ChangeInput) GetDelete() *ChangeInput_Nothing {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeInput_Delete); ok {
+			return x.Delete
+		}
+	}
+	return nil
+}
+
+func (x *ChangeInput) GetCheck() *ChangeInput_Nothing {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeInput_Check); ok {
+			return x.Check
+		}
+	}
+	return nil
+}
+
+type isChangeInput_Change interface {
+	isChangeInput_Change()
+}
+
+type ChangeInput_Password_ struct {
+	Password *ChangeInput_Password `protobuf:"bytes,3,opt,name=password,proto3,oneof"`
+}
+
+type ChangeInput_Email_ struct {
+	Email *ChangeInput_Email `protobuf:"bytes,4,opt,name=email,proto3,oneof"`
+}
+
+type ChangeInput_Name struct {
+	Name string `protobuf:"bytes,5,opt,name=name,proto3,oneof"`
+}
+
+type ChangeInput_Unlink struct {
+	// The name of a provider.
+	Unlink string `protobuf:"bytes,6,opt,name=unlink,proto3,oneof"`
+}
+
+type ChangeInput_Delete struct {
+	Delete *ChangeInput_Nothing `protobuf:"bytes,7,opt,name=delete,proto3,oneof"`
+}
+
+type ChangeInput_Check struct {
+	// Only the authentication is checked.
+	Check *ChangeInput_Nothing `protobuf:"bytes,8,opt,name=check,proto3,oneof"`
+}
+
+func (*ChangeInput_Password_) isChangeInput_Change() {}
+
+func (*ChangeInput_Email_) isChangeInput_Change() {}
+
+func (*ChangeInput_Name) isChangeInput_Change() {}
+
+func (*ChangeInput_Unlink) isChangeInput_Change() {}
+
+func (*ChangeInput_Delete) isChangeInput_Change() {}
+
+func (*ChangeInput_Check) isChangeInput_Change() {}
+
+// IdentityInput has what a provider has said about its user.
+type IdentityInput struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Identity *Identity              `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
+	// Set only if the provider claims to have verified it.
+	Email string `protobuf:"bytes,2,opt,name=email,proto3" json:"email,omitempty"`
+	// The configuration trusts that claim.
+	Authoritative bool `protobuf:"varint,3,opt,name=authoritative,proto3" json:"authoritative,omitempty"`
+	// How long ago the user has authenticated at the provider.
+	AgeSeconds int64 `protobuf:"varint,4,opt,name=age_seconds,json=ageSeconds,proto3" json:"age_seconds,omitempty"`
+	// Set to link the identity to this login's account. The remaining fields are then unused.
+	Token   *PresentedToken   `protobuf:"bytes,5,opt,name=token,proto3" json:"token,omitempty"`
+	Login   *NewLogin         `protobuf:"bytes,6,opt,name=login,proto3" json:"login,omitempty"`
+	Details map[string]string `protobuf:"bytes,7,rep,name=details,proto3" json:"details,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// A link with which a new user can confirm the address, if the edge can send one.
+	Link          []byte `protobuf:"bytes,8,opt,name=link,proto3" json:"link,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IdentityInput) Reset() {
+	*x = IdentityInput{}
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IdentityInput) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IdentityInput) ProtoMessage() {}
+
+func (x *IdentityInput) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IdentityInput.ProtoReflect.Descriptor instead.
+func (*IdentityInput) Descriptor() ([]byte, []int) {
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *IdentityInput) GetIdentity() *Identity {
+	if x != nil {
+		return x.Identity
+	}
+	return nil
+}
+
+func (x *IdentityInput) GetEmail() string {
+	if x != nil {
+		return x.Email
+	}
+	return ""
+}
+
+func (x *IdentityInput) GetAuthoritative() bool {
+	if x != nil {
+		return x.Authoritative
+	}
+	return false
+}
+
+func (x *IdentityInput) GetAgeSeconds() int64 {
+	if x != nil {
+		return x.AgeSeconds
+	}
+	return 0
+}
+
+func (x *IdentityInput) GetToken() *PresentedToken {
+	if x != nil {
+		return x.Token
+	}
+	return nil
+}
+
+func (x *IdentityInput) GetLogin() *NewLogin {
+	if x != nil {
+		return x.Login
+	}
+	return nil
+}
+
+func (x *IdentityInput) GetDetails() map[string]string {
+	if x != nil {
+		return x.Details
+	}
+	return nil
+}
+
+func (x *IdentityInput) GetLink() []byte {
+	if x != nil {
+		return x.Link
+	}
+	return nil
+}
+
 type RefreshInput struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Token         *PresentedToken        `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
@@ -1178,7 +2013,7 @@ type RefreshInput struct {
 
 func (x *RefreshInput) Reset() {
 	*x = RefreshInput{}
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[15]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1190,7 +2025,7 @@ func (x *RefreshInput) String() string {
 func (*RefreshInput) ProtoMessage() {}
 
 func (x *RefreshInput) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[15]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1203,7 +2038,7 @@ func (x *RefreshInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshInput.ProtoReflect.Descriptor instead.
 func (*RefreshInput) Descriptor() ([]byte, []int) {
-	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{15}
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RefreshInput) GetToken() *PresentedToken {
@@ -1230,7 +2065,7 @@ type LogOutInput struct {
 
 func (x *LogOutInput) Reset() {
 	*x = LogOutInput{}
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[16]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1242,7 +2077,7 @@ func (x *LogOutInput) String() string {
 func (*LogOutInput) ProtoMessage() {}
 
 func (x *LogOutInput) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[16]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1255,7 +2090,7 @@ func (x *LogOutInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogOutInput.ProtoReflect.Descriptor instead.
 func (*LogOutInput) Descriptor() ([]byte, []int) {
-	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{16}
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LogOutInput) GetToken() *PresentedToken {
@@ -1272,7 +2107,7 @@ func (x *LogOutInput) GetEverywhere() bool {
 	return false
 }
 
-// MailInput selects an account by its address or by its key.
+// MailInput selects an account by its address for a reset, and by its key for a confirmation.
 type MailInput struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Email         string                 `protobuf:"bytes,1,opt,name=email,proto3" json:"email,omitempty"`
@@ -1285,7 +2120,7 @@ type MailInput struct {
 
 func (x *MailInput) Reset() {
 	*x = MailInput{}
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[17]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1297,7 +2132,7 @@ func (x *MailInput) String() string {
 func (*MailInput) ProtoMessage() {}
 
 func (x *MailInput) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[17]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1310,7 +2145,7 @@ func (x *MailInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MailInput.ProtoReflect.Descriptor instead.
 func (*MailInput) Descriptor() ([]byte, []int) {
-	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{17}
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MailInput) GetEmail() string {
@@ -1341,32 +2176,34 @@ func (x *MailInput) GetHash() []byte {
 	return nil
 }
 
-type LinkInput struct {
+// PresentedLink is a link that a client has opened. It belongs to an account, or to the mailbox of a sign-up.
+type PresentedLink struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Account string                 `protobuf:"bytes,1,opt,name=account,proto3" json:"account,omitempty"`
-	Hash    []byte                 `protobuf:"bytes,2,opt,name=hash,proto3" json:"hash,omitempty"`
-	// The remaining fields are for a reset.
-	NewPasswordHash string    `protobuf:"bytes,3,opt,name=new_password_hash,json=newPasswordHash,proto3" json:"new_password_hash,omitempty"`
-	Login           *NewLogin `protobuf:"bytes,4,opt,name=login,proto3" json:"login,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	Mailbox string                 `protobuf:"bytes,2,opt,name=mailbox,proto3" json:"mailbox,omitempty"`
+	Hash    []byte                 `protobuf:"bytes,3,opt,name=hash,proto3" json:"hash,omitempty"`
+	// The client's device and login, if it has them.
+	Device        []byte          `protobuf:"bytes,4,opt,name=device,proto3" json:"device,omitempty"`
+	Token         *PresentedToken `protobuf:"bytes,5,opt,name=token,proto3" json:"token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
-func (x *LinkInput) Reset() {
-	*x = LinkInput{}
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[18]
+func (x *PresentedLink) Reset() {
+	*x = PresentedLink{}
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *LinkInput) String() string {
+func (x *PresentedLink) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*LinkInput) ProtoMessage() {}
+func (*PresentedLink) ProtoMessage() {}
 
-func (x *LinkInput) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[18]
+func (x *PresentedLink) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1377,33 +2214,100 @@ func (x *LinkInput) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use LinkInput.ProtoReflect.Descriptor instead.
-func (*LinkInput) Descriptor() ([]byte, []int) {
-	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{18}
+// Deprecated: Use PresentedLink.ProtoReflect.Descriptor instead.
+func (*PresentedLink) Descriptor() ([]byte, []int) {
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{27}
 }
 
-func (x *LinkInput) GetAccount() string {
+func (x *PresentedLink) GetAccount() string {
 	if x != nil {
 		return x.Account
 	}
 	return ""
 }
 
-func (x *LinkInput) GetHash() []byte {
+func (x *PresentedLink) GetMailbox() string {
+	if x != nil {
+		return x.Mailbox
+	}
+	return ""
+}
+
+func (x *PresentedLink) GetHash() []byte {
 	if x != nil {
 		return x.Hash
 	}
 	return nil
 }
 
-func (x *LinkInput) GetNewPasswordHash() string {
+func (x *PresentedLink) GetDevice() []byte {
 	if x != nil {
-		return x.NewPasswordHash
+		return x.Device
+	}
+	return nil
+}
+
+func (x *PresentedLink) GetToken() *PresentedToken {
+	if x != nil {
+		return x.Token
+	}
+	return nil
+}
+
+type ResetInput struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Link          *PresentedLink         `protobuf:"bytes,1,opt,name=link,proto3" json:"link,omitempty"`
+	PasswordHash  string                 `protobuf:"bytes,2,opt,name=password_hash,json=passwordHash,proto3" json:"password_hash,omitempty"`
+	Login         *NewLogin              `protobuf:"bytes,3,opt,name=login,proto3" json:"login,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResetInput) Reset() {
+	*x = ResetInput{}
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResetInput) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResetInput) ProtoMessage() {}
+
+func (x *ResetInput) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResetInput.ProtoReflect.Descriptor instead.
+func (*ResetInput) Descriptor() ([]byte, []int) {
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *ResetInput) GetLink() *PresentedLink {
+	if x != nil {
+		return x.Link
+	}
+	return nil
+}
+
+func (x *ResetInput) GetPasswordHash() string {
+	if x != nil {
+		return x.PasswordHash
 	}
 	return ""
 }
 
-func (x *LinkInput) GetLogin() *NewLogin {
+func (x *ResetInput) GetLogin() *NewLogin {
 	if x != nil {
 		return x.Login
 	}
@@ -1424,15 +2328,25 @@ type Outcome struct {
 	// The logins that the transaction has ended.
 	Ended []*Revocation `protobuf:"bytes,6,rep,name=ended,proto3" json:"ended,omitempty"`
 	// Only a lookup returns these two.
-	PasswordHash  string `protobuf:"bytes,7,opt,name=password_hash,json=passwordHash,proto3" json:"password_hash,omitempty"`
-	KnownDevice   bool   `protobuf:"varint,8,opt,name=known_device,json=knownDevice,proto3" json:"known_device,omitempty"`
+	PasswordHash string `protobuf:"bytes,7,opt,name=password_hash,json=passwordHash,proto3" json:"password_hash,omitempty"`
+	KnownDevice  bool   `protobuf:"varint,8,opt,name=known_device,json=knownDevice,proto3" json:"known_device,omitempty"`
+	// Another account has confirmed the address, so no link was stored. The client must not learn that.
+	Taken bool `protobuf:"varint,9,opt,name=taken,proto3" json:"taken,omitempty"`
+	// The new account has taken its address from one that had not confirmed it.
+	Displaced bool `protobuf:"varint,10,opt,name=displaced,proto3" json:"displaced,omitempty"`
+	// The confirmed address that the account had before.
+	FormerEmail string `protobuf:"bytes,11,opt,name=former_email,json=formerEmail,proto3" json:"former_email,omitempty"`
+	// An existing account has got another identity.
+	Linked bool `protobuf:"varint,12,opt,name=linked,proto3" json:"linked,omitempty"`
+	// The link of an IdentityInput was stored.
+	LinkStored    bool `protobuf:"varint,13,opt,name=link_stored,json=linkStored,proto3" json:"link_stored,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[19]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1444,7 +2358,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[19]
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1457,7 +2371,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{19}
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Outcome) GetRefusal() Outcome_Refusal {
@@ -1516,11 +2430,186 @@ func (x *Outcome) GetKnownDevice() bool {
 	return false
 }
 
+func (x *Outcome) GetTaken() bool {
+	if x != nil {
+		return x.Taken
+	}
+	return false
+}
+
+func (x *Outcome) GetDisplaced() bool {
+	if x != nil {
+		return x.Displaced
+	}
+	return false
+}
+
+func (x *Outcome) GetFormerEmail() string {
+	if x != nil {
+		return x.FormerEmail
+	}
+	return ""
+}
+
+func (x *Outcome) GetLinked() bool {
+	if x != nil {
+		return x.Linked
+	}
+	return false
+}
+
+func (x *Outcome) GetLinkStored() bool {
+	if x != nil {
+		return x.LinkStored
+	}
+	return false
+}
+
+type ChangeInput_Password struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Hash          string                 `protobuf:"bytes,1,opt,name=hash,proto3" json:"hash,omitempty"`
+	Login         *NewLogin              `protobuf:"bytes,2,opt,name=login,proto3" json:"login,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeInput_Password) Reset() {
+	*x = ChangeInput_Password{}
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeInput_Password) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeInput_Password) ProtoMessage() {}
+
+func (x *ChangeInput_Password) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeInput_Password.ProtoReflect.Descriptor instead.
+func (*ChangeInput_Password) Descriptor() ([]byte, []int) {
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{22, 0}
+}
+
+func (x *ChangeInput_Password) GetHash() string {
+	if x != nil {
+		return x.Hash
+	}
+	return ""
+}
+
+func (x *ChangeInput_Password) GetLogin() *NewLogin {
+	if x != nil {
+		return x.Login
+	}
+	return nil
+}
+
+type ChangeInput_Email struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Email         string                 `protobuf:"bytes,1,opt,name=email,proto3" json:"email,omitempty"`
+	Link          []byte                 `protobuf:"bytes,2,opt,name=link,proto3" json:"link,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeInput_Email) Reset() {
+	*x = ChangeInput_Email{}
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeInput_Email) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeInput_Email) ProtoMessage() {}
+
+func (x *ChangeInput_Email) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeInput_Email.ProtoReflect.Descriptor instead.
+func (*ChangeInput_Email) Descriptor() ([]byte, []int) {
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{22, 1}
+}
+
+func (x *ChangeInput_Email) GetEmail() string {
+	if x != nil {
+		return x.Email
+	}
+	return ""
+}
+
+func (x *ChangeInput_Email) GetLink() []byte {
+	if x != nil {
+		return x.Link
+	}
+	return nil
+}
+
+type ChangeInput_Nothing struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeInput_Nothing) Reset() {
+	*x = ChangeInput_Nothing{}
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeInput_Nothing) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeInput_Nothing) ProtoMessage() {}
+
+func (x *ChangeInput_Nothing) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_accounts_v1_accounts_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeInput_Nothing.ProtoReflect.Descriptor instead.
+func (*ChangeInput_Nothing) Descriptor() ([]byte, []int) {
+	return file_rkcy_accounts_v1_accounts_proto_rawDescGZIP(), []int{22, 2}
+}
+
 var File_rkcy_accounts_v1_accounts_proto protoreflect.FileDescriptor
 
 const file_rkcy_accounts_v1_accounts_proto_rawDesc = "" +
 	"\n" +
-	"\x1frkcy/accounts/v1/accounts.proto\x12\x10rkcy.accounts.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"\x8a\x04\n" +
+	"\x1frkcy/accounts/v1/accounts.proto\x12\x10rkcy.accounts.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"\xf1\x04\n" +
 	"\vUserAccount\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x1e\n" +
 	"\x05email\x18\x02 \x01(\tB\b\xaa\x86\x19\x04 \x01@\x01R\x05email\x12\x1c\n" +
@@ -1533,28 +2622,67 @@ const file_rkcy_accounts_v1_accounts_proto_rawDesc = "" +
 	"\x05links\x18\t \x03(\v2\x16.rkcy.accounts.v1.LinkB\x06\xaa\x86\x19\x02P\x01R\x05links\x12B\n" +
 	"\x0fguesses_full_at\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\rguessesFullAt\x12>\n" +
-	"\rmails_full_at\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\vmailsFullAt:\x04\xa2\x86\x19\x00\"\xf6\x01\n" +
+	"\rmails_full_at\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\vmailsFullAt\x12B\n" +
+	"\n" +
+	"identities\x18\f \x03(\v2\x1a.rkcy.accounts.v1.IdentityB\x06\xaa\x86\x19\x02P\x01R\n" +
+	"identities\x12!\n" +
+	"\fformer_email\x18\r \x01(\tR\vformerEmail:\x04\xa2\x86\x19\x00\"w\n" +
+	"\bIdentity\x12\x1a\n" +
+	"\bprovider\x18\x01 \x01(\tR\bprovider\x12\x16\n" +
+	"\x06issuer\x18\x02 \x01(\tR\x06issuer\x12\x18\n" +
+	"\asubject\x18\x03 \x01(\tR\asubject\x12\x1d\n" +
+	"\n" +
+	"by_request\x18\x04 \x01(\bR\tbyRequest\"V\n" +
+	"\rIdentityOwner\x12\x16\n" +
+	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x18\n" +
+	"\aaccount\x18\x02 \x01(\tR\aaccount:\x13\xa2\x86\x19\x0f\n" +
+	"\ruser_identity\"\x8e\x02\n" +
+	"\aMailbox\x12\x16\n" +
+	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12B\n" +
+	"\bsign_ups\x18\x02 \x03(\v2\x1f.rkcy.accounts.v1.PendingSignUpB\x06\xaa\x86\x19\x02P\x01R\asignUps\x12C\n" +
+	"\x10sign_ups_full_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\rsignUpsFullAt\x12N\n" +
+	"\x15confirmations_full_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x13confirmationsFullAt:\x12\xa2\x86\x19\x0e\n" +
+	"\fuser_mailbox\"\xe7\x01\n" +
+	"\rPendingSignUp\x120\n" +
+	"\x04form\x18\x01 \x01(\v2\x1c.rkcy.accounts.v1.SignUpFormR\x04form\x12\x12\n" +
+	"\x04link\x18\x02 \x01(\fR\x04link\x12\x16\n" +
+	"\x06device\x18\x03 \x01(\fR\x06device\x124\n" +
+	"\aexpires\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\x12B\n" +
+	"\x0fguesses_full_at\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\rguessesFullAt\"\xe9\x01\n" +
+	"\n" +
+	"SignUpForm\x12\x14\n" +
+	"\x05email\x18\x01 \x01(\tR\x05email\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12+\n" +
+	"\rpassword_hash\x18\x03 \x01(\tB\x06\xaa\x86\x19\x02P\x01R\fpasswordHash\x12H\n" +
+	"\adetails\x18\x04 \x03(\v2).rkcy.accounts.v1.SignUpForm.DetailsEntryB\x03\x80\x01\x01R\adetails\x1a:\n" +
+	"\fDetailsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xea\x02\n" +
 	"\x05Login\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\fR\x06parent\x12:\n" +
 	"\bchildren\x18\x03 \x03(\v2\x1e.rkcy.accounts.v1.RefreshTokenR\bchildren\x12A\n" +
 	"\x0eaccess_expires\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\raccessExpires\x12F\n" +
-	"\x11refreshes_full_at\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x0frefreshesFullAt\"V\n" +
+	"\x11refreshes_full_at\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x0frefreshesFullAt\x120\n" +
+	"\x05began\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x05began\x12@\n" +
+	"\rauthenticated\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\rauthenticated\"V\n" +
 	"\fRefreshToken\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\x122\n" +
 	"\x06issued\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x06issued\"`\n" +
 	"\x06Device\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\x12B\n" +
-	"\x0fguesses_full_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\rguessesFullAt\"\xdc\x01\n" +
+	"\x0fguesses_full_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\rguessesFullAt\"\xf8\x01\n" +
 	"\x04Link\x128\n" +
 	"\apurpose\x18\x01 \x01(\x0e2\x1e.rkcy.accounts.v1.Link.PurposeR\apurpose\x12\x12\n" +
 	"\x04hash\x18\x02 \x01(\fR\x04hash\x124\n" +
 	"\aexpires\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\x12\x14\n" +
-	"\x05email\x18\x04 \x01(\tR\x05email\":\n" +
+	"\x05email\x18\x04 \x01(\tR\x05email\"V\n" +
 	"\aPurpose\x12\x17\n" +
 	"\x13PURPOSE_UNSPECIFIED\x10\x00\x12\v\n" +
 	"\aCONFIRM\x10\x01\x12\t\n" +
-	"\x05RESET\x10\x02\"\xdb\x01\n" +
+	"\x05RESET\x10\x02\x12\x10\n" +
+	"\fCHANGE_EMAIL\x10\x03\x12\b\n" +
+	"\x04USED\x10\x04\"\xdb\x01\n" +
 	"\x0eRevocationPage\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x126\n" +
 	"\aentries\x18\x02 \x03(\v2\x1c.rkcy.accounts.v1.RevocationR\aentries\x12\x1a\n" +
@@ -1566,13 +2694,15 @@ const file_rkcy_accounts_v1_accounts_proto_rawDesc = "" +
 	"\x05login\x18\x01 \x01(\tR\x05login\x124\n" +
 	"\aexpires\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\" \n" +
 	"\x0eAccountRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"\x85\x01\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\xc6\x01\n" +
 	"\x04User\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05email\x18\x02 \x01(\tR\x05email\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12'\n" +
 	"\x0femail_confirmed\x18\x04 \x01(\bR\x0eemailConfirmed\x12\x1a\n" +
-	"\bdisabled\x18\x05 \x01(\bR\bdisabled\"\\\n" +
+	"\bdisabled\x18\x05 \x01(\bR\bdisabled\x12!\n" +
+	"\fhas_password\x18\x06 \x01(\bR\vhasPassword\x12\x1c\n" +
+	"\tproviders\x18\a \x03(\tR\tproviders\"\\\n" +
 	"\bNewLogin\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12 \n" +
 	"\arefresh\x18\x02 \x01(\fB\x06\xaa\x86\x19\x02P\x01R\arefresh\x12\x1e\n" +
@@ -1589,7 +2719,17 @@ const file_rkcy_accounts_v1_accounts_proto_rawDesc = "" +
 	"\x05login\x18\x05 \x01(\v2\x1a.rkcy.accounts.v1.NewLoginR\x05login\x1a:\n" +
 	"\fDetailsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8f\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x82\x01\n" +
+	"\x12RequestSignUpInput\x120\n" +
+	"\x04form\x18\x01 \x01(\v2\x1c.rkcy.accounts.v1.SignUpFormR\x04form\x12\x1a\n" +
+	"\x04link\x18\x02 \x01(\fB\x06\xaa\x86\x19\x02P\x01R\x04link\x12\x1e\n" +
+	"\x06device\x18\x03 \x01(\fB\x06\xaa\x86\x19\x02P\x01R\x06device\"\xef\x01\n" +
+	"\x11FinishSignUpInput\x123\n" +
+	"\x04link\x18\x01 \x01(\v2\x1f.rkcy.accounts.v1.PresentedLinkR\x04link\x120\n" +
+	"\x05login\x18\x02 \x01(\v2\x1a.rkcy.accounts.v1.NewLoginR\x05login\x12-\n" +
+	"\x05guess\x18\x03 \x01(\v2\x17.rkcy.accounts.v1.GuessR\x05guess\x12\x12\n" +
+	"\x04name\x18\x04 \x01(\tR\x04name\x120\n" +
+	"\x04form\x18\x05 \x01(\v2\x1c.rkcy.accounts.v1.SignUpFormR\x04form\"\x8f\x01\n" +
 	"\vLookupInput\x12\x14\n" +
 	"\x05email\x18\x01 \x01(\tR\x05email\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x126\n" +
@@ -1599,11 +2739,42 @@ const file_rkcy_accounts_v1_accounts_proto_rawDesc = "" +
 	"\aaccount\x18\x01 \x01(\tR\aaccount\x12\x1e\n" +
 	"\x06device\x18\x02 \x01(\fB\x06\xaa\x86\x19\x02P\x01R\x06device\x12\x18\n" +
 	"\acorrect\x18\x03 \x01(\bR\acorrect\x12+\n" +
-	"\rcompared_with\x18\x04 \x01(\fB\x06\xaa\x86\x19\x02P\x01R\fcomparedWith\"\xa4\x01\n" +
+	"\rcompared_with\x18\x04 \x01(\fB\x06\xaa\x86\x19\x02P\x01R\fcomparedWith\"\xc4\x01\n" +
 	"\rPasswordInput\x12-\n" +
 	"\x05guess\x18\x01 \x01(\v2\x17.rkcy.accounts.v1.GuessR\x05guess\x120\n" +
 	"\x05login\x18\x02 \x01(\v2\x1a.rkcy.accounts.v1.NewLoginR\x05login\x122\n" +
-	"\x11new_password_hash\x18\x03 \x01(\tB\x06\xaa\x86\x19\x02P\x01R\x0fnewPasswordHash\"b\n" +
+	"\x11new_password_hash\x18\x03 \x01(\tB\x06\xaa\x86\x19\x02P\x01R\x0fnewPasswordHash\x12\x1e\n" +
+	"\x06rehash\x18\x04 \x01(\tB\x06\xaa\x86\x19\x02P\x01R\x06rehash\"\xd1\x04\n" +
+	"\vChangeInput\x126\n" +
+	"\x05token\x18\x01 \x01(\v2 .rkcy.accounts.v1.PresentedTokenR\x05token\x12-\n" +
+	"\x05guess\x18\x02 \x01(\v2\x17.rkcy.accounts.v1.GuessR\x05guess\x12D\n" +
+	"\bpassword\x18\x03 \x01(\v2&.rkcy.accounts.v1.ChangeInput.PasswordH\x00R\bpassword\x12;\n" +
+	"\x05email\x18\x04 \x01(\v2#.rkcy.accounts.v1.ChangeInput.EmailH\x00R\x05email\x12\x14\n" +
+	"\x04name\x18\x05 \x01(\tH\x00R\x04name\x12\x18\n" +
+	"\x06unlink\x18\x06 \x01(\tH\x00R\x06unlink\x12?\n" +
+	"\x06delete\x18\a \x01(\v2%.rkcy.accounts.v1.ChangeInput.NothingH\x00R\x06delete\x12=\n" +
+	"\x05check\x18\b \x01(\v2%.rkcy.accounts.v1.ChangeInput.NothingH\x00R\x05check\x1aX\n" +
+	"\bPassword\x12\x1a\n" +
+	"\x04hash\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02P\x01R\x04hash\x120\n" +
+	"\x05login\x18\x02 \x01(\v2\x1a.rkcy.accounts.v1.NewLoginR\x05login\x1a9\n" +
+	"\x05Email\x12\x14\n" +
+	"\x05email\x18\x01 \x01(\tR\x05email\x12\x1a\n" +
+	"\x04link\x18\x02 \x01(\fB\x06\xaa\x86\x19\x02P\x01R\x04link\x1a\t\n" +
+	"\aNothingB\b\n" +
+	"\x06change\"\xb3\x03\n" +
+	"\rIdentityInput\x126\n" +
+	"\bidentity\x18\x01 \x01(\v2\x1a.rkcy.accounts.v1.IdentityR\bidentity\x12\x14\n" +
+	"\x05email\x18\x02 \x01(\tR\x05email\x12$\n" +
+	"\rauthoritative\x18\x03 \x01(\bR\rauthoritative\x12\x1f\n" +
+	"\vage_seconds\x18\x04 \x01(\x03R\n" +
+	"ageSeconds\x126\n" +
+	"\x05token\x18\x05 \x01(\v2 .rkcy.accounts.v1.PresentedTokenR\x05token\x120\n" +
+	"\x05login\x18\x06 \x01(\v2\x1a.rkcy.accounts.v1.NewLoginR\x05login\x12K\n" +
+	"\adetails\x18\a \x03(\v2,.rkcy.accounts.v1.IdentityInput.DetailsEntryB\x03\x80\x01\x01R\adetails\x12\x1a\n" +
+	"\x04link\x18\b \x01(\fB\x06\xaa\x86\x19\x02P\x01R\x04link\x1a:\n" +
+	"\fDetailsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"b\n" +
 	"\fRefreshInput\x126\n" +
 	"\x05token\x18\x01 \x01(\v2 .rkcy.accounts.v1.PresentedTokenR\x05token\x12\x1a\n" +
 	"\x04next\x18\x02 \x01(\fB\x06\xaa\x86\x19\x02P\x01R\x04next\"e\n" +
@@ -1616,12 +2787,18 @@ const file_rkcy_accounts_v1_accounts_proto_rawDesc = "" +
 	"\x05email\x18\x01 \x01(\tR\x05email\x12\x18\n" +
 	"\aaccount\x18\x02 \x01(\tR\aaccount\x128\n" +
 	"\apurpose\x18\x03 \x01(\x0e2\x1e.rkcy.accounts.v1.Link.PurposeR\apurpose\x12\x1a\n" +
-	"\x04hash\x18\x04 \x01(\fB\x06\xaa\x86\x19\x02P\x01R\x04hash\"\xa7\x01\n" +
-	"\tLinkInput\x12\x18\n" +
-	"\aaccount\x18\x01 \x01(\tR\aaccount\x12\x1a\n" +
-	"\x04hash\x18\x02 \x01(\fB\x06\xaa\x86\x19\x02P\x01R\x04hash\x122\n" +
-	"\x11new_password_hash\x18\x03 \x01(\tB\x06\xaa\x86\x19\x02P\x01R\x0fnewPasswordHash\x120\n" +
-	"\x05login\x18\x04 \x01(\v2\x1a.rkcy.accounts.v1.NewLoginR\x05login\"\xea\x03\n" +
+	"\x04hash\x18\x04 \x01(\fB\x06\xaa\x86\x19\x02P\x01R\x04hash\"\xb7\x01\n" +
+	"\rPresentedLink\x12\x18\n" +
+	"\aaccount\x18\x01 \x01(\tR\aaccount\x12\x18\n" +
+	"\amailbox\x18\x02 \x01(\tR\amailbox\x12\x1a\n" +
+	"\x04hash\x18\x03 \x01(\fB\x06\xaa\x86\x19\x02P\x01R\x04hash\x12\x1e\n" +
+	"\x06device\x18\x04 \x01(\fB\x06\xaa\x86\x19\x02P\x01R\x06device\x126\n" +
+	"\x05token\x18\x05 \x01(\v2 .rkcy.accounts.v1.PresentedTokenR\x05token\"\xa0\x01\n" +
+	"\n" +
+	"ResetInput\x123\n" +
+	"\x04link\x18\x01 \x01(\v2\x1f.rkcy.accounts.v1.PresentedLinkR\x04link\x12+\n" +
+	"\rpassword_hash\x18\x02 \x01(\tB\x06\xaa\x86\x19\x02P\x01R\fpasswordHash\x120\n" +
+	"\x05login\x18\x03 \x01(\v2\x1a.rkcy.accounts.v1.NewLoginR\x05login\"\xb7\x05\n" +
 	"\aOutcome\x12;\n" +
 	"\arefusal\x18\x01 \x01(\x0e2!.rkcy.accounts.v1.Outcome.RefusalR\arefusal\x12\x17\n" +
 	"\await_ms\x18\x02 \x01(\x03R\x06waitMs\x12*\n" +
@@ -1630,18 +2807,29 @@ const file_rkcy_accounts_v1_accounts_proto_rawDesc = "" +
 	"\arotated\x18\x05 \x01(\bR\arotated\x122\n" +
 	"\x05ended\x18\x06 \x03(\v2\x1c.rkcy.accounts.v1.RevocationR\x05ended\x12+\n" +
 	"\rpassword_hash\x18\a \x01(\tB\x06\xaa\x86\x19\x02P\x01R\fpasswordHash\x12!\n" +
-	"\fknown_device\x18\b \x01(\bR\vknownDevice\"|\n" +
+	"\fknown_device\x18\b \x01(\bR\vknownDevice\x12\x14\n" +
+	"\x05taken\x18\t \x01(\bR\x05taken\x12\x1c\n" +
+	"\tdisplaced\x18\n" +
+	" \x01(\bR\tdisplaced\x12!\n" +
+	"\fformer_email\x18\v \x01(\tR\vformerEmail\x12\x16\n" +
+	"\x06linked\x18\f \x01(\bR\x06linked\x12\x1f\n" +
+	"\vlink_stored\x18\r \x01(\bR\n" +
+	"linkStored\"\xb8\x01\n" +
 	"\aRefusal\x12\b\n" +
 	"\x04NONE\x10\x00\x12\x15\n" +
 	"\x11WRONG_CREDENTIALS\x10\x01\x12\x15\n" +
 	"\x11TOO_MANY_ATTEMPTS\x10\x02\x12\x14\n" +
 	"\x10ACCOUNT_DISABLED\x10\x03\x12\x11\n" +
 	"\rNOT_LOGGED_IN\x10\x04\x12\x10\n" +
-	"\fINVALID_LINK\x10\x052\xe1\x02\n" +
+	"\fINVALID_LINK\x10\x05\x12\x15\n" +
+	"\x11PASSWORD_REQUIRED\x10\x06\x12\x12\n" +
+	"\x0eREAUTHENTICATE\x10\a\x12\x0f\n" +
+	"\vSTALE_GUESS\x10\b2\xd5\x03\n" +
 	"\x0eAccountService\x12r\n" +
 	"\aDisable\x12 .rkcy.accounts.v1.AccountRequest\x1a\x16.rkcy.accounts.v1.User\"-ʆ\x19\x00\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02\x1d\"\x1b/auth/accounts/{id}:disable\x12p\n" +
 	"\x06Enable\x12 .rkcy.accounts.v1.AccountRequest\x1a\x16.rkcy.accounts.v1.User\",ʆ\x19\x00\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02\x1c\"\x1a/auth/accounts/{id}:enable\x12i\n" +
-	"\x06Delete\x12 .rkcy.accounts.v1.AccountRequest\x1a\x16.rkcy.accounts.v1.User\"%ʆ\x19\x00\xf2\x86\x19\x02\x18\x04\x82\xd3\xe4\x93\x02\x15*\x13/auth/accounts/{id}B\\ZZgithub.com/rocketcycle/rocketcycle/pkg/accounts/internal/proto/rkcy/accounts/v1;accountsv1b\x06proto3"
+	"\x06Delete\x12 .rkcy.accounts.v1.AccountRequest\x1a\x16.rkcy.accounts.v1.User\"%ʆ\x19\x00\xf2\x86\x19\x02\x18\x04\x82\xd3\xe4\x93\x02\x15*\x13/auth/accounts/{id}\x12r\n" +
+	"\aRestore\x12 .rkcy.accounts.v1.AccountRequest\x1a\x16.rkcy.accounts.v1.User\"-ʆ\x19\x00\xf2\x86\x19\x02\x18\x04\x82\xd3\xe4\x93\x02\x1d\"\x1b/auth/accounts/{id}:restoreB\\ZZgithub.com/rocketcycle/rocketcycle/pkg/accounts/internal/proto/rkcy/accounts/v1;accountsv1b\x06proto3"
 
 var (
 	file_rkcy_accounts_v1_accounts_proto_rawDescOnce sync.Once
@@ -1656,73 +2844,118 @@ func file_rkcy_accounts_v1_accounts_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_accounts_v1_accounts_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_rkcy_accounts_v1_accounts_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_rkcy_accounts_v1_accounts_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_rkcy_accounts_v1_accounts_proto_goTypes = []any{
 	(Link_Purpose)(0),             // 0: rkcy.accounts.v1.Link.Purpose
 	(Outcome_Refusal)(0),          // 1: rkcy.accounts.v1.Outcome.Refusal
 	(*UserAccount)(nil),           // 2: rkcy.accounts.v1.UserAccount
-	(*Login)(nil),                 // 3: rkcy.accounts.v1.Login
-	(*RefreshToken)(nil),          // 4: rkcy.accounts.v1.RefreshToken
-	(*Device)(nil),                // 5: rkcy.accounts.v1.Device
-	(*Link)(nil),                  // 6: rkcy.accounts.v1.Link
-	(*RevocationPage)(nil),        // 7: rkcy.accounts.v1.RevocationPage
-	(*Revocation)(nil),            // 8: rkcy.accounts.v1.Revocation
-	(*AccountRequest)(nil),        // 9: rkcy.accounts.v1.AccountRequest
-	(*User)(nil),                  // 10: rkcy.accounts.v1.User
-	(*NewLogin)(nil),              // 11: rkcy.accounts.v1.NewLogin
-	(*PresentedToken)(nil),        // 12: rkcy.accounts.v1.PresentedToken
-	(*SignUpInput)(nil),           // 13: rkcy.accounts.v1.SignUpInput
-	(*LookupInput)(nil),           // 14: rkcy.accounts.v1.LookupInput
-	(*Guess)(nil),                 // 15: rkcy.accounts.v1.Guess
-	(*PasswordInput)(nil),         // 16: rkcy.accounts.v1.PasswordInput
-	(*RefreshInput)(nil),          // 17: rkcy.accounts.v1.RefreshInput
-	(*LogOutInput)(nil),           // 18: rkcy.accounts.v1.LogOutInput
-	(*MailInput)(nil),             // 19: rkcy.accounts.v1.MailInput
-	(*LinkInput)(nil),             // 20: rkcy.accounts.v1.LinkInput
-	(*Outcome)(nil),               // 21: rkcy.accounts.v1.Outcome
-	nil,                           // 22: rkcy.accounts.v1.SignUpInput.DetailsEntry
-	(*timestamppb.Timestamp)(nil), // 23: google.protobuf.Timestamp
+	(*Identity)(nil),              // 3: rkcy.accounts.v1.Identity
+	(*IdentityOwner)(nil),         // 4: rkcy.accounts.v1.IdentityOwner
+	(*Mailbox)(nil),               // 5: rkcy.accounts.v1.Mailbox
+	(*PendingSignUp)(nil),         // 6: rkcy.accounts.v1.PendingSignUp
+	(*SignUpForm)(nil),            // 7: rkcy.accounts.v1.SignUpForm
+	(*Login)(nil),                 // 8: rkcy.accounts.v1.Login
+	(*RefreshToken)(nil),          // 9: rkcy.accounts.v1.RefreshToken
+	(*Device)(nil),                // 10: rkcy.accounts.v1.Device
+	(*Link)(nil),                  // 11: rkcy.accounts.v1.Link
+	(*RevocationPage)(nil),        // 12: rkcy.accounts.v1.RevocationPage
+	(*Revocation)(nil),            // 13: rkcy.accounts.v1.Revocation
+	(*AccountRequest)(nil),        // 14: rkcy.accounts.v1.AccountRequest
+	(*User)(nil),                  // 15: rkcy.accounts.v1.User
+	(*NewLogin)(nil),              // 16: rkcy.accounts.v1.NewLogin
+	(*PresentedToken)(nil),        // 17: rkcy.accounts.v1.PresentedToken
+	(*SignUpInput)(nil),           // 18: rkcy.accounts.v1.SignUpInput
+	(*RequestSignUpInput)(nil),    // 19: rkcy.accounts.v1.RequestSignUpInput
+	(*FinishSignUpInput)(nil),     // 20: rkcy.accounts.v1.FinishSignUpInput
+	(*LookupInput)(nil),           // 21: rkcy.accounts.v1.LookupInput
+	(*Guess)(nil),                 // 22: rkcy.accounts.v1.Guess
+	(*PasswordInput)(nil),         // 23: rkcy.accounts.v1.PasswordInput
+	(*ChangeInput)(nil),           // 24: rkcy.accounts.v1.ChangeInput
+	(*IdentityInput)(nil),         // 25: rkcy.accounts.v1.IdentityInput
+	(*RefreshInput)(nil),          // 26: rkcy.accounts.v1.RefreshInput
+	(*LogOutInput)(nil),           // 27: rkcy.accounts.v1.LogOutInput
+	(*MailInput)(nil),             // 28: rkcy.accounts.v1.MailInput
+	(*PresentedLink)(nil),         // 29: rkcy.accounts.v1.PresentedLink
+	(*ResetInput)(nil),            // 30: rkcy.accounts.v1.ResetInput
+	(*Outcome)(nil),               // 31: rkcy.accounts.v1.Outcome
+	nil,                           // 32: rkcy.accounts.v1.SignUpForm.DetailsEntry
+	nil,                           // 33: rkcy.accounts.v1.SignUpInput.DetailsEntry
+	(*ChangeInput_Password)(nil),  // 34: rkcy.accounts.v1.ChangeInput.Password
+	(*ChangeInput_Email)(nil),     // 35: rkcy.accounts.v1.ChangeInput.Email
+	(*ChangeInput_Nothing)(nil),   // 36: rkcy.accounts.v1.ChangeInput.Nothing
+	nil,                           // 37: rkcy.accounts.v1.IdentityInput.DetailsEntry
+	(*timestamppb.Timestamp)(nil), // 38: google.protobuf.Timestamp
 }
 var file_rkcy_accounts_v1_accounts_proto_depIdxs = []int32{
-	3,  // 0: rkcy.accounts.v1.UserAccount.logins:type_name -> rkcy.accounts.v1.Login
-	5,  // 1: rkcy.accounts.v1.UserAccount.devices:type_name -> rkcy.accounts.v1.Device
-	6,  // 2: rkcy.accounts.v1.UserAccount.links:type_name -> rkcy.accounts.v1.Link
-	23, // 3: rkcy.accounts.v1.UserAccount.guesses_full_at:type_name -> google.protobuf.Timestamp
-	23, // 4: rkcy.accounts.v1.UserAccount.mails_full_at:type_name -> google.protobuf.Timestamp
-	4,  // 5: rkcy.accounts.v1.Login.children:type_name -> rkcy.accounts.v1.RefreshToken
-	23, // 6: rkcy.accounts.v1.Login.access_expires:type_name -> google.protobuf.Timestamp
-	23, // 7: rkcy.accounts.v1.Login.refreshes_full_at:type_name -> google.protobuf.Timestamp
-	23, // 8: rkcy.accounts.v1.RefreshToken.issued:type_name -> google.protobuf.Timestamp
-	23, // 9: rkcy.accounts.v1.Device.guesses_full_at:type_name -> google.protobuf.Timestamp
-	0,  // 10: rkcy.accounts.v1.Link.purpose:type_name -> rkcy.accounts.v1.Link.Purpose
-	23, // 11: rkcy.accounts.v1.Link.expires:type_name -> google.protobuf.Timestamp
-	8,  // 12: rkcy.accounts.v1.RevocationPage.entries:type_name -> rkcy.accounts.v1.Revocation
-	23, // 13: rkcy.accounts.v1.RevocationPage.previous_expires:type_name -> google.protobuf.Timestamp
-	23, // 14: rkcy.accounts.v1.Revocation.expires:type_name -> google.protobuf.Timestamp
-	22, // 15: rkcy.accounts.v1.SignUpInput.details:type_name -> rkcy.accounts.v1.SignUpInput.DetailsEntry
-	11, // 16: rkcy.accounts.v1.SignUpInput.login:type_name -> rkcy.accounts.v1.NewLogin
-	12, // 17: rkcy.accounts.v1.LookupInput.token:type_name -> rkcy.accounts.v1.PresentedToken
-	15, // 18: rkcy.accounts.v1.PasswordInput.guess:type_name -> rkcy.accounts.v1.Guess
-	11, // 19: rkcy.accounts.v1.PasswordInput.login:type_name -> rkcy.accounts.v1.NewLogin
-	12, // 20: rkcy.accounts.v1.RefreshInput.token:type_name -> rkcy.accounts.v1.PresentedToken
-	12, // 21: rkcy.accounts.v1.LogOutInput.token:type_name -> rkcy.accounts.v1.PresentedToken
-	0,  // 22: rkcy.accounts.v1.MailInput.purpose:type_name -> rkcy.accounts.v1.Link.Purpose
-	11, // 23: rkcy.accounts.v1.LinkInput.login:type_name -> rkcy.accounts.v1.NewLogin
-	1,  // 24: rkcy.accounts.v1.Outcome.refusal:type_name -> rkcy.accounts.v1.Outcome.Refusal
-	10, // 25: rkcy.accounts.v1.Outcome.user:type_name -> rkcy.accounts.v1.User
-	23, // 26: rkcy.accounts.v1.Outcome.access_expires:type_name -> google.protobuf.Timestamp
-	8,  // 27: rkcy.accounts.v1.Outcome.ended:type_name -> rkcy.accounts.v1.Revocation
-	9,  // 28: rkcy.accounts.v1.AccountService.Disable:input_type -> rkcy.accounts.v1.AccountRequest
-	9,  // 29: rkcy.accounts.v1.AccountService.Enable:input_type -> rkcy.accounts.v1.AccountRequest
-	9,  // 30: rkcy.accounts.v1.AccountService.Delete:input_type -> rkcy.accounts.v1.AccountRequest
-	10, // 31: rkcy.accounts.v1.AccountService.Disable:output_type -> rkcy.accounts.v1.User
-	10, // 32: rkcy.accounts.v1.AccountService.Enable:output_type -> rkcy.accounts.v1.User
-	10, // 33: rkcy.accounts.v1.AccountService.Delete:output_type -> rkcy.accounts.v1.User
-	31, // [31:34] is the sub-list for method output_type
-	28, // [28:31] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	8,  // 0: rkcy.accounts.v1.UserAccount.logins:type_name -> rkcy.accounts.v1.Login
+	10, // 1: rkcy.accounts.v1.UserAccount.devices:type_name -> rkcy.accounts.v1.Device
+	11, // 2: rkcy.accounts.v1.UserAccount.links:type_name -> rkcy.accounts.v1.Link
+	38, // 3: rkcy.accounts.v1.UserAccount.guesses_full_at:type_name -> google.protobuf.Timestamp
+	38, // 4: rkcy.accounts.v1.UserAccount.mails_full_at:type_name -> google.protobuf.Timestamp
+	3,  // 5: rkcy.accounts.v1.UserAccount.identities:type_name -> rkcy.accounts.v1.Identity
+	6,  // 6: rkcy.accounts.v1.Mailbox.sign_ups:type_name -> rkcy.accounts.v1.PendingSignUp
+	38, // 7: rkcy.accounts.v1.Mailbox.sign_ups_full_at:type_name -> google.protobuf.Timestamp
+	38, // 8: rkcy.accounts.v1.Mailbox.confirmations_full_at:type_name -> google.protobuf.Timestamp
+	7,  // 9: rkcy.accounts.v1.PendingSignUp.form:type_name -> rkcy.accounts.v1.SignUpForm
+	38, // 10: rkcy.accounts.v1.PendingSignUp.expires:type_name -> google.protobuf.Timestamp
+	38, // 11: rkcy.accounts.v1.PendingSignUp.guesses_full_at:type_name -> google.protobuf.Timestamp
+	32, // 12: rkcy.accounts.v1.SignUpForm.details:type_name -> rkcy.accounts.v1.SignUpForm.DetailsEntry
+	9,  // 13: rkcy.accounts.v1.Login.children:type_name -> rkcy.accounts.v1.RefreshToken
+	38, // 14: rkcy.accounts.v1.Login.access_expires:type_name -> google.protobuf.Timestamp
+	38, // 15: rkcy.accounts.v1.Login.refreshes_full_at:type_name -> google.protobuf.Timestamp
+	38, // 16: rkcy.accounts.v1.Login.began:type_name -> google.protobuf.Timestamp
+	38, // 17: rkcy.accounts.v1.Login.authenticated:type_name -> google.protobuf.Timestamp
+	38, // 18: rkcy.accounts.v1.RefreshToken.issued:type_name -> google.protobuf.Timestamp
+	38, // 19: rkcy.accounts.v1.Device.guesses_full_at:type_name -> google.protobuf.Timestamp
+	0,  // 20: rkcy.accounts.v1.Link.purpose:type_name -> rkcy.accounts.v1.Link.Purpose
+	38, // 21: rkcy.accounts.v1.Link.expires:type_name -> google.protobuf.Timestamp
+	13, // 22: rkcy.accounts.v1.RevocationPage.entries:type_name -> rkcy.accounts.v1.Revocation
+	38, // 23: rkcy.accounts.v1.RevocationPage.previous_expires:type_name -> google.protobuf.Timestamp
+	38, // 24: rkcy.accounts.v1.Revocation.expires:type_name -> google.protobuf.Timestamp
+	33, // 25: rkcy.accounts.v1.SignUpInput.details:type_name -> rkcy.accounts.v1.SignUpInput.DetailsEntry
+	16, // 26: rkcy.accounts.v1.SignUpInput.login:type_name -> rkcy.accounts.v1.NewLogin
+	7,  // 27: rkcy.accounts.v1.RequestSignUpInput.form:type_name -> rkcy.accounts.v1.SignUpForm
+	29, // 28: rkcy.accounts.v1.FinishSignUpInput.link:type_name -> rkcy.accounts.v1.PresentedLink
+	16, // 29: rkcy.accounts.v1.FinishSignUpInput.login:type_name -> rkcy.accounts.v1.NewLogin
+	22, // 30: rkcy.accounts.v1.FinishSignUpInput.guess:type_name -> rkcy.accounts.v1.Guess
+	7,  // 31: rkcy.accounts.v1.FinishSignUpInput.form:type_name -> rkcy.accounts.v1.SignUpForm
+	17, // 32: rkcy.accounts.v1.LookupInput.token:type_name -> rkcy.accounts.v1.PresentedToken
+	22, // 33: rkcy.accounts.v1.PasswordInput.guess:type_name -> rkcy.accounts.v1.Guess
+	16, // 34: rkcy.accounts.v1.PasswordInput.login:type_name -> rkcy.accounts.v1.NewLogin
+	17, // 35: rkcy.accounts.v1.ChangeInput.token:type_name -> rkcy.accounts.v1.PresentedToken
+	22, // 36: rkcy.accounts.v1.ChangeInput.guess:type_name -> rkcy.accounts.v1.Guess
+	34, // 37: rkcy.accounts.v1.ChangeInput.password:type_name -> rkcy.accounts.v1.ChangeInput.Password
+	35, // 38: rkcy.accounts.v1.ChangeInput.email:type_name -> rkcy.accounts.v1.ChangeInput.Email
+	36, // 39: rkcy.accounts.v1.ChangeInput.delete:type_name -> rkcy.accounts.v1.ChangeInput.Nothing
+	36, // 40: rkcy.accounts.v1.ChangeInput.check:type_name -> rkcy.accounts.v1.ChangeInput.Nothing
+	3,  // 41: rkcy.accounts.v1.IdentityInput.identity:type_name -> rkcy.accounts.v1.Identity
+	17, // 42: rkcy.accounts.v1.IdentityInput.token:type_name -> rkcy.accounts.v1.PresentedToken
+	16, // 43: rkcy.accounts.v1.IdentityInput.login:type_name -> rkcy.accounts.v1.NewLogin
+	37, // 44: rkcy.accounts.v1.IdentityInput.details:type_name -> rkcy.accounts.v1.IdentityInput.DetailsEntry
+	17, // 45: rkcy.accounts.v1.RefreshInput.token:type_name -> rkcy.accounts.v1.PresentedToken
+	17, // 46: rkcy.accounts.v1.LogOutInput.token:type_name -> rkcy.accounts.v1.PresentedToken
+	0,  // 47: rkcy.accounts.v1.MailInput.purpose:type_name -> rkcy.accounts.v1.Link.Purpose
+	17, // 48: rkcy.accounts.v1.PresentedLink.token:type_name -> rkcy.accounts.v1.PresentedToken
+	29, // 49: rkcy.accounts.v1.ResetInput.link:type_name -> rkcy.accounts.v1.PresentedLink
+	16, // 50: rkcy.accounts.v1.ResetInput.login:type_name -> rkcy.accounts.v1.NewLogin
+	1,  // 51: rkcy.accounts.v1.Outcome.refusal:type_name -> rkcy.accounts.v1.Outcome.Refusal
+	15, // 52: rkcy.accounts.v1.Outcome.user:type_name -> rkcy.accounts.v1.User
+	38, // 53: rkcy.accounts.v1.Outcome.access_expires:type_name -> google.protobuf.Timestamp
+	13, // 54: rkcy.accounts.v1.Outcome.ended:type_name -> rkcy.accounts.v1.Revocation
+	16, // 55: rkcy.accounts.v1.ChangeInput.Password.login:type_name -> rkcy.accounts.v1.NewLogin
+	14, // 56: rkcy.accounts.v1.AccountService.Disable:input_type -> rkcy.accounts.v1.AccountRequest
+	14, // 57: rkcy.accounts.v1.AccountService.Enable:input_type -> rkcy.accounts.v1.AccountRequest
+	14, // 58: rkcy.accounts.v1.AccountService.Delete:input_type -> rkcy.accounts.v1.AccountRequest
+	14, // 59: rkcy.accounts.v1.AccountService.Restore:input_type -> rkcy.accounts.v1.AccountRequest
+	15, // 60: rkcy.accounts.v1.AccountService.Disable:output_type -> rkcy.accounts.v1.User
+	15, // 61: rkcy.accounts.v1.AccountService.Enable:output_type -> rkcy.accounts.v1.User
+	15, // 62: rkcy.accounts.v1.AccountService.Delete:output_type -> rkcy.accounts.v1.User
+	15, // 63: rkcy.accounts.v1.AccountService.Restore:output_type -> rkcy.accounts.v1.User
+	60, // [60:64] is the sub-list for method output_type
+	56, // [56:60] is the sub-list for method input_type
+	56, // [56:56] is the sub-list for extension type_name
+	56, // [56:56] is the sub-list for extension extendee
+	0,  // [0:56] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_accounts_v1_accounts_proto_init() }
@@ -1730,13 +2963,21 @@ func file_rkcy_accounts_v1_accounts_proto_init() {
 	if File_rkcy_accounts_v1_accounts_proto != nil {
 		return
 	}
+	file_rkcy_accounts_v1_accounts_proto_msgTypes[22].OneofWrappers = []any{
+		(*ChangeInput_Password_)(nil),
+		(*ChangeInput_Email_)(nil),
+		(*ChangeInput_Name)(nil),
+		(*ChangeInput_Unlink)(nil),
+		(*ChangeInput_Delete)(nil),
+		(*ChangeInput_Check)(nil),
+	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_accounts_v1_accounts_proto_rawDesc), len(file_rkcy_accounts_v1_accounts_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   21,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

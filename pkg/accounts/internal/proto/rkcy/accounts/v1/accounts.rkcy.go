@@ -197,7 +197,7 @@ func NewUserAccount(h UserAccountHandler) rkcyimpl.Concern {
 // UserAccountMapping returns the storage mapping between UserAccount and table user_account.
 func UserAccountMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(UserAccount) }
-	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11)
+	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13)
 	return rkcyimpl.Mapping{
 		Concern: UserAccountConcern,
 		Table:   "user_account",
@@ -213,6 +213,299 @@ func UserAccountMapping() rkcyimpl.Mapping {
 			{Name: "links", Type: column.JSONB, NotNull: true},
 			{Name: "guesses_full_at", Type: column.TimestampTZ, Text: true},
 			{Name: "mails_full_at", Type: column.TimestampTZ, Text: true},
+			{Name: "identities", Type: column.JSONB, NotNull: true},
+			{Name: "former_email", Type: column.Text, NotNull: true},
+		},
+		New:    newMessage,
+		Encode: codec.Encode,
+		Decode: codec.Decode,
+	}
+}
+
+// IdentityOwnerConcern is the name of the Concern whose instances are of type IdentityOwner.
+//
+// IdentityOwner leads from an Identity to its account. It is void unless that account lists the identity.
+const IdentityOwnerConcern = "user_identity"
+
+// IdentityOwnerCreate returns a step that creates in. Its result is the new instance.
+func IdentityOwnerCreate(in *IdentityOwner) txn.TypedStep[*IdentityOwner] {
+	return rkcyimpl.NewStep(IdentityOwnerConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *IdentityOwner { return new(IdentityOwner) })
+}
+
+// IdentityOwnerRead returns a step that reads the IdentityOwner with the given id.
+func IdentityOwnerRead(id string) txn.TypedStep[*IdentityOwner] {
+	return rkcyimpl.NewStep(IdentityOwnerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *IdentityOwner { return new(IdentityOwner) })
+}
+
+// IdentityOwnerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated IdentityOwner.
+func IdentityOwnerUpdate(in *IdentityOwner, paths ...string) txn.TypedStep[*IdentityOwner] {
+	return rkcyimpl.NewStep(IdentityOwnerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *IdentityOwner { return new(IdentityOwner) })
+}
+
+// IdentityOwnerUpsert returns a step that creates in if it does not exist, and is otherwise like IdentityOwnerUpdate.
+func IdentityOwnerUpsert(in *IdentityOwner, paths ...string) txn.TypedStep[*IdentityOwner] {
+	return rkcyimpl.NewStep(IdentityOwnerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *IdentityOwner { return new(IdentityOwner) })
+}
+
+// IdentityOwnerEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func IdentityOwnerEnsure(in *IdentityOwner) txn.TypedStep[*IdentityOwner] {
+	return rkcyimpl.NewStep(IdentityOwnerConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *IdentityOwner { return new(IdentityOwner) })
+}
+
+// IdentityOwnerDelete returns a step that deletes the IdentityOwner with the given id. Its result is the deleted instance.
+func IdentityOwnerDelete(id string) txn.TypedStep[*IdentityOwner] {
+	return rkcyimpl.NewStep(IdentityOwnerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *IdentityOwner { return new(IdentityOwner) })
+}
+
+// IdentityOwnerCalls calls the commands of IdentityOwner instances within a function.
+type IdentityOwnerCalls struct{ tx txn.Tx }
+
+// IdentityOwners returns the IdentityOwner instances as a function sees them.
+func IdentityOwners(tx txn.Tx) IdentityOwnerCalls { return IdentityOwnerCalls{tx} }
+
+// AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
+func (c IdentityOwnerCalls) AsCaller() IdentityOwnerCalls {
+	return IdentityOwnerCalls{rkcyimpl.AsCaller(c.tx)}
+}
+
+// Create calls the step IdentityOwnerCreate.
+func (c IdentityOwnerCalls) Create(in *IdentityOwner) txn.Future[*IdentityOwner] {
+	return txn.Call(c.tx, IdentityOwnerCreate(in))
+}
+
+// Read calls the step IdentityOwnerRead.
+func (c IdentityOwnerCalls) Read(id string) txn.Future[*IdentityOwner] {
+	return txn.Call(c.tx, IdentityOwnerRead(id))
+}
+
+// Update calls the step IdentityOwnerUpdate.
+func (c IdentityOwnerCalls) Update(in *IdentityOwner, paths ...string) txn.Future[*IdentityOwner] {
+	return txn.Call(c.tx, IdentityOwnerUpdate(in, paths...))
+}
+
+// Upsert calls the step IdentityOwnerUpsert.
+func (c IdentityOwnerCalls) Upsert(in *IdentityOwner, paths ...string) txn.Future[*IdentityOwner] {
+	return txn.Call(c.tx, IdentityOwnerUpsert(in, paths...))
+}
+
+// Ensure calls the step IdentityOwnerEnsure.
+func (c IdentityOwnerCalls) Ensure(in *IdentityOwner) txn.Future[*IdentityOwner] {
+	return txn.Call(c.tx, IdentityOwnerEnsure(in))
+}
+
+// Delete calls the step IdentityOwnerDelete.
+func (c IdentityOwnerCalls) Delete(id string) txn.Future[*IdentityOwner] {
+	return txn.Call(c.tx, IdentityOwnerDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given IdentityOwner; see txn.ScheduleCall.
+func (c IdentityOwnerCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(IdentityOwnerConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c IdentityOwnerCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(IdentityOwnerConcern, id, name))
+}
+
+// IdentityOwnerHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
+//
+//	ValidateCreate(ctx concern.Context, in *IdentityOwner) error
+//	ValidateUpdate(ctx concern.Context, before, after *IdentityOwner) error
+//	ValidateDelete(ctx concern.Context, before *IdentityOwner) error
+type IdentityOwnerHandler interface {
+}
+
+// NewIdentityOwner returns the Concern's definition, with the methods of h.
+// It panics if a validation method has the wrong signature.
+func NewIdentityOwner(h IdentityOwnerHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
+		Name:    IdentityOwnerConcern,
+		New:     func() proto.Message { return new(IdentityOwner) },
+		KeyOf:   func(m proto.Message) string { return m.(*IdentityOwner).GetId() },
+		Mapping: IdentityOwnerMapping(),
+	}
+	if v, ok := rkcyimpl.Optional[interface {
+		ValidateCreate(concern.Context, *IdentityOwner) error
+	}](h); ok {
+		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
+			return v.ValidateCreate(ctx, in.(*IdentityOwner))
+		}
+	}
+	if v, ok := rkcyimpl.Optional[interface {
+		ValidateUpdate(concern.Context, *IdentityOwner, *IdentityOwner) error
+	}](h); ok {
+		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
+			return v.ValidateUpdate(ctx, before.(*IdentityOwner), after.(*IdentityOwner))
+		}
+	}
+	if v, ok := rkcyimpl.Optional[interface {
+		ValidateDelete(concern.Context, *IdentityOwner) error
+	}](h); ok {
+		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
+			return v.ValidateDelete(ctx, before.(*IdentityOwner))
+		}
+	}
+	return d
+}
+
+// IdentityOwnerMapping returns the storage mapping between IdentityOwner and table user_identity.
+func IdentityOwnerMapping() rkcyimpl.Mapping {
+	newMessage := func() proto.Message { return new(IdentityOwner) }
+	codec := column.NewCodec(newMessage, 1, 2)
+	return rkcyimpl.Mapping{
+		Concern: IdentityOwnerConcern,
+		Table:   "user_identity",
+		Columns: []rkcyimpl.Column{
+			{Name: "id", Type: column.Text, Key: true},
+			{Name: "account", Type: column.Text, NotNull: true},
+		},
+		New:    newMessage,
+		Encode: codec.Encode,
+		Decode: codec.Decode,
+	}
+}
+
+// MailboxConcern is the name of the Concern whose instances are of type Mailbox.
+//
+// Mailbox is an address to which links have been sent within a day, and whose owner may not have asked for them.
+const MailboxConcern = "user_mailbox"
+
+// MailboxCreate returns a step that creates in. Its result is the new instance.
+func MailboxCreate(in *Mailbox) txn.TypedStep[*Mailbox] {
+	return rkcyimpl.NewStep(MailboxConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Mailbox { return new(Mailbox) })
+}
+
+// MailboxRead returns a step that reads the Mailbox with the given id.
+func MailboxRead(id string) txn.TypedStep[*Mailbox] {
+	return rkcyimpl.NewStep(MailboxConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Mailbox { return new(Mailbox) })
+}
+
+// MailboxUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Mailbox.
+func MailboxUpdate(in *Mailbox, paths ...string) txn.TypedStep[*Mailbox] {
+	return rkcyimpl.NewStep(MailboxConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Mailbox { return new(Mailbox) })
+}
+
+// MailboxUpsert returns a step that creates in if it does not exist, and is otherwise like MailboxUpdate.
+func MailboxUpsert(in *Mailbox, paths ...string) txn.TypedStep[*Mailbox] {
+	return rkcyimpl.NewStep(MailboxConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Mailbox { return new(Mailbox) })
+}
+
+// MailboxEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func MailboxEnsure(in *Mailbox) txn.TypedStep[*Mailbox] {
+	return rkcyimpl.NewStep(MailboxConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Mailbox { return new(Mailbox) })
+}
+
+// MailboxDelete returns a step that deletes the Mailbox with the given id. Its result is the deleted instance.
+func MailboxDelete(id string) txn.TypedStep[*Mailbox] {
+	return rkcyimpl.NewStep(MailboxConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Mailbox { return new(Mailbox) })
+}
+
+// MailboxCalls calls the commands of Mailbox instances within a function.
+type MailboxCalls struct{ tx txn.Tx }
+
+// Mailboxes returns the Mailbox instances as a function sees them.
+func Mailboxes(tx txn.Tx) MailboxCalls { return MailboxCalls{tx} }
+
+// AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
+func (c MailboxCalls) AsCaller() MailboxCalls { return MailboxCalls{rkcyimpl.AsCaller(c.tx)} }
+
+// Create calls the step MailboxCreate.
+func (c MailboxCalls) Create(in *Mailbox) txn.Future[*Mailbox] {
+	return txn.Call(c.tx, MailboxCreate(in))
+}
+
+// Read calls the step MailboxRead.
+func (c MailboxCalls) Read(id string) txn.Future[*Mailbox] {
+	return txn.Call(c.tx, MailboxRead(id))
+}
+
+// Update calls the step MailboxUpdate.
+func (c MailboxCalls) Update(in *Mailbox, paths ...string) txn.Future[*Mailbox] {
+	return txn.Call(c.tx, MailboxUpdate(in, paths...))
+}
+
+// Upsert calls the step MailboxUpsert.
+func (c MailboxCalls) Upsert(in *Mailbox, paths ...string) txn.Future[*Mailbox] {
+	return txn.Call(c.tx, MailboxUpsert(in, paths...))
+}
+
+// Ensure calls the step MailboxEnsure.
+func (c MailboxCalls) Ensure(in *Mailbox) txn.Future[*Mailbox] {
+	return txn.Call(c.tx, MailboxEnsure(in))
+}
+
+// Delete calls the step MailboxDelete.
+func (c MailboxCalls) Delete(id string) txn.Future[*Mailbox] {
+	return txn.Call(c.tx, MailboxDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Mailbox; see txn.ScheduleCall.
+func (c MailboxCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(MailboxConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c MailboxCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(MailboxConcern, id, name))
+}
+
+// MailboxHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
+//
+//	ValidateCreate(ctx concern.Context, in *Mailbox) error
+//	ValidateUpdate(ctx concern.Context, before, after *Mailbox) error
+//	ValidateDelete(ctx concern.Context, before *Mailbox) error
+type MailboxHandler interface {
+}
+
+// NewMailbox returns the Concern's definition, with the methods of h.
+// It panics if a validation method has the wrong signature.
+func NewMailbox(h MailboxHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
+		Name:    MailboxConcern,
+		New:     func() proto.Message { return new(Mailbox) },
+		KeyOf:   func(m proto.Message) string { return m.(*Mailbox).GetId() },
+		Mapping: MailboxMapping(),
+		Fit:     column.Fit(new(Mailbox)),
+	}
+	if v, ok := rkcyimpl.Optional[interface {
+		ValidateCreate(concern.Context, *Mailbox) error
+	}](h); ok {
+		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
+			return v.ValidateCreate(ctx, in.(*Mailbox))
+		}
+	}
+	if v, ok := rkcyimpl.Optional[interface {
+		ValidateUpdate(concern.Context, *Mailbox, *Mailbox) error
+	}](h); ok {
+		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
+			return v.ValidateUpdate(ctx, before.(*Mailbox), after.(*Mailbox))
+		}
+	}
+	if v, ok := rkcyimpl.Optional[interface {
+		ValidateDelete(concern.Context, *Mailbox) error
+	}](h); ok {
+		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
+			return v.ValidateDelete(ctx, before.(*Mailbox))
+		}
+	}
+	return d
+}
+
+// MailboxMapping returns the storage mapping between Mailbox and table user_mailbox.
+func MailboxMapping() rkcyimpl.Mapping {
+	newMessage := func() proto.Message { return new(Mailbox) }
+	codec := column.NewCodec(newMessage, 1, 2, 3, 4)
+	return rkcyimpl.Mapping{
+		Concern: MailboxConcern,
+		Table:   "user_mailbox",
+		Columns: []rkcyimpl.Column{
+			{Name: "id", Type: column.Text, Key: true},
+			{Name: "sign_ups", Type: column.JSONB, NotNull: true},
+			{Name: "sign_ups_full_at", Type: column.TimestampTZ, Text: true},
+			{Name: "confirmations_full_at", Type: column.TimestampTZ, Text: true},
 		},
 		New:    newMessage,
 		Encode: codec.Encode,
@@ -406,6 +699,14 @@ func AccountServiceDelete(in *AccountRequest) txn.TypedStep[*User] {
 	return txn.Invoke[*User](txn.Function{Name: "rkcy.accounts.v1.AccountService.Delete"}, in)
 }
 
+// AccountServiceRestore returns a step that calls the function Restore.
+//
+// Gives an account to the owner of its former address, who must then reset the password. The account that has that
+// address loses it, and is disabled.
+func AccountServiceRestore(in *AccountRequest) txn.TypedStep[*User] {
+	return txn.Invoke[*User](txn.Function{Name: "rkcy.accounts.v1.AccountService.Restore"}, in)
+}
+
 // AccountServiceHandler implements AccountService. Its methods are called concurrently. A method that takes
 // a txn.Tx or a txn.Saga runs in a processor and must be deterministic. Any other method runs in an edge.
 type AccountServiceHandler interface {
@@ -415,6 +716,9 @@ type AccountServiceHandler interface {
 	Enable(tx txn.Tx, in *AccountRequest) (*User, error)
 	// Ends all logins of an account, and deletes it.
 	Delete(tx txn.Tx, in *AccountRequest) (*User, error)
+	// Gives an account to the owner of its former address, who must then reset the password. The account that has that
+	// address loses it, and is disabled.
+	Restore(tx txn.Tx, in *AccountRequest) (*User, error)
 }
 
 // AccountServiceOpenAPI describes the HTTP mapping of AccountService.
@@ -439,6 +743,7 @@ func NewAccountService(h AccountServiceHandler) service.Definition {
 		txn.NewFunction("rkcy.accounts.v1.AccountService.Disable", h.Disable),
 		txn.NewFunction("rkcy.accounts.v1.AccountService.Enable", h.Enable),
 		txn.NewFunction("rkcy.accounts.v1.AccountService.Delete", h.Delete),
+		txn.NewFunction("rkcy.accounts.v1.AccountService.Restore", h.Restore),
 	}
 	return d
 }
@@ -474,11 +779,20 @@ func (*accountServiceEdge) stepDelete(in *AccountRequest) (none txn.TypedStep[*U
 	return AccountServiceDelete(in), nil
 }
 
+func (s *accountServiceEdge) Restore(ctx context.Context, in *AccountRequest) (*User, error) {
+	return rkcyimpl.Run(ctx, s.runner, s.stepRestore, in)
+}
+
+func (*accountServiceEdge) stepRestore(in *AccountRequest) (none txn.TypedStep[*User], _ error) {
+	return AccountServiceRestore(in), nil
+}
+
 // RkcyMethods implements rkcyimpl.Service.
 func (s *accountServiceEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
 	return s.runner, map[string]rkcyimpl.Method{
 		"Disable": rkcyimpl.NewMethod(s.stepDisable, true),
 		"Enable":  rkcyimpl.NewMethod(s.stepEnable, true),
 		"Delete":  rkcyimpl.NewMethod(s.stepDelete, true),
+		"Restore": rkcyimpl.NewMethod(s.stepRestore, true),
 	}
 }

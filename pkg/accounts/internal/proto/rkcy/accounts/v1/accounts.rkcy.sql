@@ -14,6 +14,8 @@ CREATE TABLE user_account (
     links           jsonb                    NOT NULL,
     guesses_full_at timestamp with time zone,
     mails_full_at   timestamp with time zone,
+    identities      jsonb                    NOT NULL,
+    former_email    text                     NOT NULL COLLATE "C",
     rkcy_version    bigint                   NOT NULL,
     rkcy_time       timestamptz              NOT NULL
 ) WITH (fillfactor = 85);
@@ -32,6 +34,24 @@ CREATE TABLE user_account_name (
     owner        text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
+) WITH (fillfactor = 85);
+
+-- IdentityOwner: the instances of Concern user_identity.
+CREATE TABLE user_identity (
+    id           text        PRIMARY KEY COLLATE "C",
+    account      text        NOT NULL COLLATE "C",
+    rkcy_version bigint      NOT NULL,
+    rkcy_time    timestamptz NOT NULL
+) WITH (fillfactor = 85);
+
+-- Mailbox: the instances of Concern user_mailbox.
+CREATE TABLE user_mailbox (
+    id                    text                     PRIMARY KEY COLLATE "C",
+    sign_ups              jsonb                    NOT NULL,
+    sign_ups_full_at      timestamp with time zone,
+    confirmations_full_at timestamp with time zone,
+    rkcy_version          bigint                   NOT NULL,
+    rkcy_time             timestamptz              NOT NULL
 ) WITH (fillfactor = 85);
 
 -- RevocationPage: the instances of Concern user_revocations.

@@ -25,6 +25,7 @@ const (
 	AccountService_Disable_FullMethodName = "/rkcy.accounts.v1.AccountService/Disable"
 	AccountService_Enable_FullMethodName  = "/rkcy.accounts.v1.AccountService/Enable"
 	AccountService_Delete_FullMethodName  = "/rkcy.accounts.v1.AccountService/Delete"
+	AccountService_Restore_FullMethodName = "/rkcy.accounts.v1.AccountService/Restore"
 )
 
 // AccountServiceClient is the client API for AccountService service.
@@ -39,6 +40,9 @@ type AccountServiceClient interface {
 	Enable(ctx context.Context, in *AccountRequest, opts ...grpc.CallOption) (*User, error)
 	// Ends all logins of an account, and deletes it.
 	Delete(ctx context.Context, in *AccountRequest, opts ...grpc.CallOption) (*User, error)
+	// Gives an account to the owner of its former address, who must then reset the password. The account that has that
+	// address loses it, and is disabled.
+	Restore(ctx context.Context, in *AccountRequest, opts ...grpc.CallOption) (*User, error)
 }
 
 type accountServiceClient struct {
@@ -79,6 +83,16 @@ func (c *accountServiceClient) Delete(ctx context.Context, in *AccountRequest, o
 	return out, nil
 }
 
+func (c *accountServiceClient) Restore(ctx context.Context, in *AccountRequest, opts ...grpc.CallOption) (*User, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(User)
+	err := c.cc.Invoke(ctx, AccountService_Restore_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AccountServiceServer is the server API for AccountService service.
 // All implementations must embed UnimplementedAccountServiceServer
 // for forward compatibility.
@@ -91,6 +105,9 @@ type AccountServiceServer interface {
 	Enable(context.Context, *AccountRequest) (*User, error)
 	// Ends all logins of an account, and deletes it.
 	Delete(context.Context, *AccountRequest) (*User, error)
+	// Gives an account to the owner of its former address, who must then reset the password. The account that has that
+	// address loses it, and is disabled.
+	Restore(context.Context, *AccountRequest) (*User, error)
 	mustEmbedUnimplementedAccountServiceServer()
 }
 
@@ -109,6 +126,9 @@ func (UnimplementedAccountServiceServer) Enable(context.Context, *AccountRequest
 }
 func (UnimplementedAccountServiceServer) Delete(context.Context, *AccountRequest) (*User, error) {
 	return nil, status.Error(codes.Unimplemented, "method Delete not implemented")
+}
+func (UnimplementedAccountServiceServer) Restore(context.Context, *AccountRequest) (*User, error) {
+	return nil, status.Error(codes.Unimplemented, "method Restore not implemented")
 }
 func (UnimplementedAccountServiceServer) mustEmbedUnimplementedAccountServiceServer() {}
 func (UnimplementedAccountServiceServer) testEmbeddedByValue()                        {}
@@ -185,6 +205,24 @@ func _AccountService_Delete_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AccountService_Restore_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AccountRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AccountServiceServer).Restore(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AccountService_Restore_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AccountServiceServer).Restore(ctx, req.(*AccountRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // AccountService_ServiceDesc is the grpc.ServiceDesc for AccountService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -203,6 +241,10 @@ var AccountService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Delete",
 			Handler:    _AccountService_Delete_Handler,
+		},
+		{
+			MethodName: "Restore",
+			Handler:    _AccountService_Restore_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
