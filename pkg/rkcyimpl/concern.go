@@ -121,7 +121,7 @@ func (d Concern) Validate() error {
 		if (c.Run == nil) == (c.External == nil) || c.NewPayload == nil || c.NewResult == nil {
 			errs = append(errs, fmt.Errorf("command %q needs NewPayload, NewResult and exactly one of Run and External", c.Name))
 		}
-		if o := c.External; o != nil && (o.Call == nil || o.Within < 0 || o.Timeout < 0 || c.ReadOnly) {
+		if o := c.External; o != nil && (o.Call == nil || min(o.Within, o.Timeout, o.Backoff, o.MaxBackoff) < 0 || c.ReadOnly) {
 			errs = append(errs, fmt.Errorf("command %q makes an external call, so it needs a Call handler, "+
 				"must have no negative limits and cannot be read-only", c.Name))
 		}

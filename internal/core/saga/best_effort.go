@@ -8,13 +8,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
-)
-
-// The pause after a failed best-effort call quadruples from the first value to the second.
-const (
-	minBestEffortPauseMs = 1000
-	maxBestEffortPauseMs = 3_600_000
 )
 
 // recordedTimeout limits a best-effort call that is driver.Call.Recorded.
@@ -28,11 +23,11 @@ func isBestEffort(p driver.Partition, t *timers.Timer) bool {
 
 // bestEffortPauseMs returns the pause after the latest failure of t. Jitter shortens it by up to half, or the calls that
 // a busy destination has turned away together would all return together.
-func bestEffortPauseMs(t *timers.Timer) int64 {
+func bestEffortPauseMs(o *rkcyimpl.External, t *timers.Timer) int64 {
 	failed := t.Call.GetFailed()
-	pauseMs := min(int64(minBestEffortPauseMs)<<(2*min(failed-1, 8)), maxBestEffortPauseMs)
+	pauseMs := backoffMs(o, 2*(failed-1)) // it quadruples
 	jitter := crc32.ChecksumIEEE(fmt.Append(nil, failed, callKey(t))) // the driver must be deterministic
-	return pauseMs - int64(jitter)%(pauseMs/2)
+	return pauseMs - int64(jitter)%max(pauseMs/2, 1)
 }
 
 // endAttempt ends the step of a delivery whose call has failed, and has its function schedule the retry for dueMs.

@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -25,12 +26,6 @@ import (
 
 // A visit whose step calls an external service is stored as a timer until a call succeeds or the step is abandoned, so
 // that the next owner repeats the call after a takeover. The timer is unscheduled while a call is in progress.
-
-// The pause after a failed call doubles from callPauseMs to maxCallPauseMs.
-const (
-	callPauseMs    = 200
-	maxCallPauseMs = 30_000
-)
 
 // beginCalls suspends a visit and requests its first call.
 func beginCalls(p driver.Partition, v *rkcyv1.Visit) driver.Next {
@@ -146,12 +141,13 @@ func (d Driver) Returned(p driver.Partition, r *driver.CallResult) driver.Next {
 			delete(refusal.Details, errdetail.Outcome)
 		}
 		err := CallOf(r.Call).call.Conceal(v, &refusal)
-		return refuseCall(p, t, txnstate.StepError(err, txnstate.Unit(v)), mayHaveCalled(t) && !stored)
+		coversAll := stored || isDeclaredFinal(CallOf(r.Call), refusal.Code)
+		return refuseCall(p, t, txnstate.StepError(err, txnstate.Unit(v)), mayHaveCalled(t) && !coversAll)
 	// The call may have taken effect despite the error. Passing a result makes the saga undo it.
 	case r.Err != nil && p.Cancelled(v):
 		return abandonCalls(p, t, txnstate.ErrCancelled(v), result)
 	case r.Err != nil:
-		return failCall(p, t, txnstate.StepError(r.Err, txnstate.Unit(v)))
+		return failCall(p, t, CallOf(r.Call).Command.External, txnstate.StepError(r.Err, txnstate.Unit(v)))
 	}
 	// The call has taken effect, but its result cannot be recorded, so it must be undone.
 	if err := d.CheckResult(v, result, p.Env().RecordBytes); err != nil {
@@ -159,6 +155,13 @@ func (d Driver) Returned(p driver.Partition, r *driver.CallResult) driver.Next {
 	}
 	p.EndCalls(t)
 	return afterStep(p, v, result)
+}
+
+// isDeclaredFinal reports whether the options of a command let a rejection speak for the earlier calls too. A code such as
+// Unauthenticated or AlreadyExists never does. A step that has a compensation runs it, which is safe in any case.
+func isDeclaredFinal(c *Call, code errcode.Code) bool {
+	declines := code == errcode.InvalidArgument || code == errcode.FailedPrecondition
+	return declines && c.Command.External.RejectedRetryHasNoEffect && txnstate.SagaStep(c.Timer.Visit).GetCompensation() == ""
 }
 
 // refuseCall ends the step with a permanent error, which the saga's function may handle. uncertain is true if an
@@ -174,14 +177,14 @@ func refuseCall(p driver.Partition, t *timers.Timer, err *txn.Error, uncertain b
 }
 
 // failCall handles a call whose effect is unknown: it schedules a retry or abandons the step.
-func failCall(p driver.Partition, t *timers.Timer, err *txn.Error) driver.Next {
+func failCall(p driver.Partition, t *timers.Timer, options *rkcyimpl.External, err *txn.Error) driver.Next {
 	t.Call = proto.CloneOf(t.Call)
 	t.Call.Failed++
 	t.Call.Error = txnstate.ErrorToProto(err).GetMessage()
-	pauseMs := min(int64(callPauseMs)<<min(t.Call.GetFailed()-1, 16), maxCallPauseMs)
+	pauseMs := backoffMs(options, t.Call.GetFailed()-1)
 	bestEffort := isBestEffort(p, t)
 	if bestEffort {
-		pauseMs = bestEffortPauseMs(t)
+		pauseMs = bestEffortPauseMs(options, t)
 	}
 	env := p.Env()
 	dueMs := env.NowMs + pauseMs
@@ -197,6 +200,15 @@ func failCall(p driver.Partition, t *timers.Timer, err *txn.Error) driver.Next {
 	p.Timers().Schedule(t, dueMs)
 	p.Timers().Save(t)
 	return driver.Next{}
+}
+
+// backoffMs returns the pause between two calls, after it has doubled a number of times.
+func backoffMs(o *rkcyimpl.External, doublings uint32) int64 {
+	pauseMs, maxMs := quantity.CeilMs(o.Backoff), quantity.CeilMs(o.MaxBackoff)
+	for ; doublings > 0 && pauseMs < maxMs; doublings-- {
+		pauseMs *= 2
+	}
+	return min(pauseMs, maxMs)
 }
 
 // giveUp ends a step that has no definite response. The function may handle the error only if the call is best effort,

@@ -258,7 +258,7 @@ func TestInvalidServiceOptionsAreRejected(t *testing.T) {
 		`message M { int32 n = 1; } message Key { string id = 1; } message Wide { string id = 1; int64 n = 2; } ` +
 		`message Two { Cart cart = 1; string note = 2; }
 		service CartCommands { option (rkcy.v1.commands).concern = "Cart"; rpc Add(M) returns (Cart); ` +
-		`rpc Mail(M) returns (Cart) { option (rkcy.v1.command).external = {}; } }
+		`rpc Mail(M) returns (Cart) { option (rkcy.v1.command).external = {rejected_retry: STUCK}; } }
 		`
 	rpc := func(signature, options string) string {
 		return "service S { rpc F" + signature + " { " + options + " } rpc Undo(Key) returns (M) { option (rkcy.v1.function) = {}; } }"

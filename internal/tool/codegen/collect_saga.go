@@ -1,8 +1,11 @@
 package codegen
 
 import (
+	"slices"
 	"strconv"
 	"strings"
+
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 
 	"google.golang.org/protobuf/compiler/protogen"
 )
@@ -24,7 +27,33 @@ func (c *collector) compensations(concern *concernModel) {
 		default:
 			c.compensation(concern, cmd, name)
 		}
+		c.rejectedRetry(concern, cmd)
 	}
+}
+
+// rejectedRetry requires the option external.rejected_retry of exactly the commands whose unknown outcome nothing else
+// would settle.
+func (c *collector) rejectedRetry(concern *concernModel, cmd *commandModel) {
+	if cmd.outside == nil {
+		return
+	}
+	isSettled := cmd.options.GetCompensation() != "" || cmd.bestEffort()
+	isUndo := slices.ContainsFunc(concern.commands, func(other commandModel) bool {
+		return other.options.GetCompensation() == string(cmd.method.Desc.Name())
+	})
+	switch declared := cmd.options.GetExternal().GetRejectedRetry() != rkcyv1.External_REJECTED_RETRY_UNSPECIFIED; {
+	case declared && isSettled:
+		c.errorf(cmd.method.Desc, "external.rejected_retry does not apply to a command that has a compensation or is best effort; "+
+			"remove it")
+	case !declared && !isSettled && !isUndo:
+		c.errorf(cmd.method.Desc, "the call has no compensation, so say what happens if it times out or fails with 500, and its "+
+			"retry is rejected: add \"rejected_retry: NO_EFFECT\" to \"external\" if the service never rejects a key under which it "+
+			"has acted, or \"rejected_retry: STUCK\" to have an operator check")
+	}
+}
+
+func (c commandModel) rejectedRetryHasNoEffect() bool {
+	return c.options.GetExternal().GetRejectedRetry() == rkcyv1.External_NO_EFFECT
 }
 
 func (c *collector) compensation(concern *concernModel, cmd *commandModel, name string) {

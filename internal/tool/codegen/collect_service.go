@@ -116,7 +116,11 @@ func (c *collector) outside(m *protogen.Method, options *rkcyv1.CommandOptions) 
 		}
 		return d
 	}
-	out := &outsideModel{duration("within", o.GetWithin()), duration("timeout", o.GetTimeout()), o.GetBestEffort()}
+	out := &outsideModel{
+		within: duration("within", o.GetWithin()), timeout: duration("timeout", o.GetTimeout()),
+		backoff: duration("backoff", o.GetBackoff()), maxBackoff: duration("max_backoff", o.GetMaxBackoff()),
+		bestEffort: o.GetBestEffort(),
+	}
 	defaultWithin := txnlimit.DefaultWithin
 	if out.bestEffort {
 		defaultWithin = txnlimit.DefaultBestEffortWithin
@@ -124,8 +128,15 @@ func (c *collector) outside(m *protogen.Method, options *rkcyv1.CommandOptions) 
 			c.errorf(m.Desc, "a best-effort command needs no compensation; remove \"compensation\" and \"no_compensation\"")
 		}
 	}
-	if within := cmp.Or(out.within, defaultWithin); out.timeout > within {
+	within := cmp.Or(out.within, defaultWithin)
+	if out.timeout > within {
 		c.errorf(m.Desc, "external.timeout (per call) must not exceed external.within (%v for all attempts)", within)
+	}
+	if out.backoff >= within && within > 0 {
+		c.errorf(m.Desc, "external.backoff must be less than external.within (%v), or the call is never retried", within)
+	}
+	if out.maxBackoff > 0 && out.backoff > out.maxBackoff {
+		c.errorf(m.Desc, "external.backoff must not exceed external.max_backoff")
 	}
 	return out
 }

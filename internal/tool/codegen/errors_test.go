@@ -378,7 +378,7 @@ rpc Peek(Cart) returns (Cart) { option (rkcy.v1.command) = {read_only: true, no_
 		"outside": {
 			cart + `service S { option (rkcy.v1.commands).concern = "Cart";
 rpc A(Cart) returns (Cart) { option (rkcy.v1.command) = {external: {within: "soon", timeout: "48h"}}; }
-rpc B(Cart) returns (Cart) { option (rkcy.v1.command) = {external: {timeout: "11m"}, read_only: true}; }
+rpc B(Cart) returns (Cart) { option (rkcy.v1.command) = {external: {timeout: "11m", rejected_retry: STUCK}, read_only: true}; }
 rpc C(Cart) returns (Cart) { option (rkcy.v1.command).compensation = "A"; }
 rpc D(Cart) returns (Cart) { option (rkcy.v1.command) = {external: {best_effort: true}, compensation: "D"}; }
 }`,
@@ -392,6 +392,23 @@ rpc D(Cart) returns (Cart) { option (rkcy.v1.command) = {external: {best_effort:
 				"shop.proto:6: rpc S.C: compensation A makes external calls, so it can only undo a command that also does; " +
 					"set the \"external\" option on C, or name another compensation",
 				"shop.proto:7: rpc S.D: compensation D is best effort, but a compensation must not be given up; remove best_effort from it",
+			},
+		},
+		"retries of external calls": {
+			cart + `service S { option (rkcy.v1.commands).concern = "Cart";
+rpc A(Cart) returns (Cart) { option (rkcy.v1.command) = {external: {backoff: "10m", max_backoff: "1m", rejected_retry: STUCK}}; }
+rpc B(Cart) returns (Cart) { option (rkcy.v1.command) = {external: {}, no_compensation: true}; }
+rpc C(Cart) returns (Cart) { option (rkcy.v1.command) = {external: {rejected_retry: NO_EFFECT}, compensation: "D"}; }
+rpc D(Cart) returns (Cart) { option (rkcy.v1.command) = {external: {}, no_compensation: true}; }
+}`,
+			[]string{
+				"shop.proto:4: rpc S.A: external.backoff must be less than external.within (10m0s), or the call is never retried",
+				"shop.proto:4: rpc S.A: external.backoff must not exceed external.max_backoff",
+				"shop.proto:5: rpc S.B: the call has no compensation, so say what happens if it times out or fails with 500, and its " +
+					`retry is rejected: add "rejected_retry: NO_EFFECT" to "external" if the service never rejects a key under which it ` +
+					`has acted, or "rejected_retry: STUCK" to have an operator check`,
+				"shop.proto:6: rpc S.C: external.rejected_retry does not apply to a command that has a compensation or is best effort; " +
+					"remove it",
 			},
 		},
 		"raw body": {

@@ -398,6 +398,15 @@ func (p *goPrinter) definedCommand(h string, cmd commandModel) {
 		if o.timeout > 0 {
 			p.P("Timeout: ", p.duration(o.timeout), ",")
 		}
+		if o.backoff > 0 {
+			p.P("Backoff: ", p.duration(o.backoff), ",")
+		}
+		if o.maxBackoff > 0 {
+			p.P("MaxBackoff: ", p.duration(o.maxBackoff), ",")
+		}
+		if cmd.rejectedRetryHasNoEffect() {
+			p.P("RejectedRetryHasNoEffect: true,")
+		}
 		if o.bestEffort {
 			p.P("BestEffort: true,")
 		}

@@ -110,8 +110,9 @@ func (c commandModel) bestEffort() bool { return c.outside != nil && c.outside.b
 
 // outsideModel holds the parsed external option of a command. Zero values select the defaults.
 type outsideModel struct {
-	within, timeout time.Duration
-	bestEffort      bool
+	within, timeout     time.Duration
+	backoff, maxBackoff time.Duration
+	bestEffort          bool
 }
 
 // goNames maps the package-level Go names generated for every Concern to their descriptions. It

@@ -86,6 +86,59 @@ func (Crud) EnumDescriptor() ([]byte, []int) {
 	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{0}
 }
 
+// RejectedRetry is what the rejection of a retry says about the earlier attempts of a call.
+type External_RejectedRetry int32
+
+const (
+	External_REJECTED_RETRY_UNSPECIFIED External_RejectedRetry = 0
+	// The service would not reject a key under which it has acted. After INVALID_ARGUMENT or FAILED_PRECONDITION, the
+	// saga sees the error and goes on.
+	External_NO_EFFECT External_RejectedRetry = 1
+	// An earlier attempt may have taken effect, so the saga is stuck until an operator has checked.
+	External_STUCK External_RejectedRetry = 2
+)
+
+// Enum value maps for External_RejectedRetry.
+var (
+	External_RejectedRetry_name = map[int32]string{
+		0: "REJECTED_RETRY_UNSPECIFIED",
+		1: "NO_EFFECT",
+		2: "STUCK",
+	}
+	External_RejectedRetry_value = map[string]int32{
+		"REJECTED_RETRY_UNSPECIFIED": 0,
+		"NO_EFFECT":                  1,
+		"STUCK":                      2,
+	}
+)
+
+func (x External_RejectedRetry) Enum() *External_RejectedRetry {
+	p := new(External_RejectedRetry)
+	*p = x
+	return p
+}
+
+func (x External_RejectedRetry) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (External_RejectedRetry) Descriptor() protoreflect.EnumDescriptor {
+	return file_rkcy_v1_options_proto_enumTypes[1].Descriptor()
+}
+
+func (External_RejectedRetry) Type() protoreflect.EnumType {
+	return &file_rkcy_v1_options_proto_enumTypes[1]
+}
+
+func (x External_RejectedRetry) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use External_RejectedRetry.Descriptor instead.
+func (External_RejectedRetry) EnumDescriptor() ([]byte, []int) {
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{13, 0}
+}
+
 // ConcernOptions marks a message as the instance of a Concern.
 type ConcernOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1252,9 +1305,17 @@ type External struct {
 	Within string `protobuf:"bytes,1,opt,name=within,proto3" json:"within,omitempty"`
 	// Timeout for a single call. Defaults to 10s.
 	Timeout string `protobuf:"bytes,2,opt,name=timeout,proto3" json:"timeout,omitempty"`
-	// The call needs no compensation, and its failure never needs an operator. Retries are up to an hour apart, and
-	// the step fails with UNAVAILABLE after `within`. One instance's failing calls do not delay other instances.
-	BestEffort    bool `protobuf:"varint,3,opt,name=best_effort,json=bestEffort,proto3" json:"best_effort,omitempty"`
+	// The call needs no compensation, and its failure never needs an operator. The step fails with UNAVAILABLE after
+	// `within`. One instance's failing calls do not delay other instances.
+	BestEffort bool `protobuf:"varint,3,opt,name=best_effort,json=bestEffort,proto3" json:"best_effort,omitempty"`
+	// Pause before the first retry. It doubles after each failure, or quadruples with best_effort. Defaults to 200ms, or
+	// to 1s with best_effort.
+	Backoff string `protobuf:"bytes,4,opt,name=backoff,proto3" json:"backoff,omitempty"`
+	// Longest pause between retries. Defaults to 30s, or to 1h with best_effort.
+	MaxBackoff string `protobuf:"bytes,5,opt,name=max_backoff,json=maxBackoff,proto3" json:"max_backoff,omitempty"`
+	// What it means if an attempt has an unknown outcome, and a retry is then rejected. Required unless the command has a
+	// compensation, is one, or is best effort.
+	RejectedRetry External_RejectedRetry `protobuf:"varint,6,opt,name=rejected_retry,json=rejectedRetry,proto3,enum=rkcy.v1.External_RejectedRetry" json:"rejected_retry,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1308,6 +1369,27 @@ func (x *External) GetBestEffort() bool {
 		return x.BestEffort
 	}
 	return false
+}
+
+func (x *External) GetBackoff() string {
+	if x != nil {
+		return x.Backoff
+	}
+	return ""
+}
+
+func (x *External) GetMaxBackoff() string {
+	if x != nil {
+		return x.MaxBackoff
+	}
+	return ""
+}
+
+func (x *External) GetRejectedRetry() External_RejectedRetry {
+	if x != nil {
+		return x.RejectedRetry
+	}
+	return External_REJECTED_RETRY_UNSPECIFIED
 }
 
 // FunctionOptions marks an rpc as a transaction function or a saga function.
@@ -1657,12 +1739,20 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\tread_only\x18\x01 \x01(\bR\breadOnly\x12\"\n" +
 	"\fcompensation\x18\x02 \x01(\tR\fcompensation\x12'\n" +
 	"\x0fno_compensation\x18\x03 \x01(\bR\x0enoCompensation\x12-\n" +
-	"\bexternal\x18\x04 \x01(\v2\x11.rkcy.v1.ExternalR\bexternal\"]\n" +
+	"\bexternal\x18\x04 \x01(\v2\x11.rkcy.v1.ExternalR\bexternal\"\xab\x02\n" +
 	"\bExternal\x12\x16\n" +
 	"\x06within\x18\x01 \x01(\tR\x06within\x12\x18\n" +
 	"\atimeout\x18\x02 \x01(\tR\atimeout\x12\x1f\n" +
 	"\vbest_effort\x18\x03 \x01(\bR\n" +
-	"bestEffort\"\xce\x01\n" +
+	"bestEffort\x12\x18\n" +
+	"\abackoff\x18\x04 \x01(\tR\abackoff\x12\x1f\n" +
+	"\vmax_backoff\x18\x05 \x01(\tR\n" +
+	"maxBackoff\x12F\n" +
+	"\x0erejected_retry\x18\x06 \x01(\x0e2\x1f.rkcy.v1.External.RejectedRetryR\rrejectedRetry\"I\n" +
+	"\rRejectedRetry\x12\x1e\n" +
+	"\x1aREJECTED_RETRY_UNSPECIFIED\x10\x00\x12\r\n" +
+	"\tNO_EFFECT\x10\x01\x12\t\n" +
+	"\x05STUCK\x10\x02\"\xce\x01\n" +
 	"\x0fFunctionOptions\x12\x12\n" +
 	"\x04saga\x18\x01 \x01(\bR\x04saga\x12\x1b\n" +
 	"\tread_only\x18\x02 \x01(\bR\breadOnly\x12\"\n" +
@@ -1702,62 +1792,64 @@ func file_rkcy_v1_options_proto_rawDescGZIP() []byte {
 	return file_rkcy_v1_options_proto_rawDescData
 }
 
-var file_rkcy_v1_options_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_rkcy_v1_options_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_rkcy_v1_options_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_rkcy_v1_options_proto_goTypes = []any{
 	(Crud)(0),                           // 0: rkcy.v1.Crud
-	(*ConcernOptions)(nil),              // 1: rkcy.v1.ConcernOptions
-	(*Membership)(nil),                  // 2: rkcy.v1.Membership
-	(*Visibility)(nil),                  // 3: rkcy.v1.Visibility
-	(*Readers)(nil),                     // 4: rkcy.v1.Readers
-	(*Index)(nil),                       // 5: rkcy.v1.Index
-	(*Check)(nil),                       // 6: rkcy.v1.Check
-	(*SizeLimit)(nil),                   // 7: rkcy.v1.SizeLimit
-	(*Column)(nil),                      // 8: rkcy.v1.Column
-	(*Unique)(nil),                      // 9: rkcy.v1.Unique
-	(*ForeignKey)(nil),                  // 10: rkcy.v1.ForeignKey
-	(*FieldOptions)(nil),                // 11: rkcy.v1.FieldOptions
-	(*CommandsOptions)(nil),             // 12: rkcy.v1.CommandsOptions
-	(*CommandOptions)(nil),              // 13: rkcy.v1.CommandOptions
-	(*External)(nil),                    // 14: rkcy.v1.External
-	(*FunctionOptions)(nil),             // 15: rkcy.v1.FunctionOptions
-	(*EventOptions)(nil),                // 16: rkcy.v1.EventOptions
-	(*descriptorpb.MessageOptions)(nil), // 17: google.protobuf.MessageOptions
-	(*descriptorpb.FieldOptions)(nil),   // 18: google.protobuf.FieldOptions
-	(*descriptorpb.ServiceOptions)(nil), // 19: google.protobuf.ServiceOptions
-	(*descriptorpb.MethodOptions)(nil),  // 20: google.protobuf.MethodOptions
+	(External_RejectedRetry)(0),         // 1: rkcy.v1.External.RejectedRetry
+	(*ConcernOptions)(nil),              // 2: rkcy.v1.ConcernOptions
+	(*Membership)(nil),                  // 3: rkcy.v1.Membership
+	(*Visibility)(nil),                  // 4: rkcy.v1.Visibility
+	(*Readers)(nil),                     // 5: rkcy.v1.Readers
+	(*Index)(nil),                       // 6: rkcy.v1.Index
+	(*Check)(nil),                       // 7: rkcy.v1.Check
+	(*SizeLimit)(nil),                   // 8: rkcy.v1.SizeLimit
+	(*Column)(nil),                      // 9: rkcy.v1.Column
+	(*Unique)(nil),                      // 10: rkcy.v1.Unique
+	(*ForeignKey)(nil),                  // 11: rkcy.v1.ForeignKey
+	(*FieldOptions)(nil),                // 12: rkcy.v1.FieldOptions
+	(*CommandsOptions)(nil),             // 13: rkcy.v1.CommandsOptions
+	(*CommandOptions)(nil),              // 14: rkcy.v1.CommandOptions
+	(*External)(nil),                    // 15: rkcy.v1.External
+	(*FunctionOptions)(nil),             // 16: rkcy.v1.FunctionOptions
+	(*EventOptions)(nil),                // 17: rkcy.v1.EventOptions
+	(*descriptorpb.MessageOptions)(nil), // 18: google.protobuf.MessageOptions
+	(*descriptorpb.FieldOptions)(nil),   // 19: google.protobuf.FieldOptions
+	(*descriptorpb.ServiceOptions)(nil), // 20: google.protobuf.ServiceOptions
+	(*descriptorpb.MethodOptions)(nil),  // 21: google.protobuf.MethodOptions
 }
 var file_rkcy_v1_options_proto_depIdxs = []int32{
-	6,  // 0: rkcy.v1.ConcernOptions.check:type_name -> rkcy.v1.Check
-	9,  // 1: rkcy.v1.ConcernOptions.unique:type_name -> rkcy.v1.Unique
-	10, // 2: rkcy.v1.ConcernOptions.foreign_key:type_name -> rkcy.v1.ForeignKey
-	5,  // 3: rkcy.v1.ConcernOptions.index:type_name -> rkcy.v1.Index
-	3,  // 4: rkcy.v1.ConcernOptions.visibility:type_name -> rkcy.v1.Visibility
-	7,  // 5: rkcy.v1.ConcernOptions.size_limit:type_name -> rkcy.v1.SizeLimit
-	2,  // 6: rkcy.v1.ConcernOptions.membership:type_name -> rkcy.v1.Membership
-	4,  // 7: rkcy.v1.Visibility.readers:type_name -> rkcy.v1.Readers
-	8,  // 8: rkcy.v1.FieldOptions.column:type_name -> rkcy.v1.Column
-	14, // 9: rkcy.v1.CommandOptions.external:type_name -> rkcy.v1.External
-	17, // 10: rkcy.v1.concern:extendee -> google.protobuf.MessageOptions
-	17, // 11: rkcy.v1.event:extendee -> google.protobuf.MessageOptions
-	18, // 12: rkcy.v1.field:extendee -> google.protobuf.FieldOptions
-	19, // 13: rkcy.v1.commands:extendee -> google.protobuf.ServiceOptions
-	20, // 14: rkcy.v1.command:extendee -> google.protobuf.MethodOptions
-	20, // 15: rkcy.v1.function:extendee -> google.protobuf.MethodOptions
-	20, // 16: rkcy.v1.crud:extendee -> google.protobuf.MethodOptions
-	20, // 17: rkcy.v1.forward:extendee -> google.protobuf.MethodOptions
-	1,  // 18: rkcy.v1.concern:type_name -> rkcy.v1.ConcernOptions
-	16, // 19: rkcy.v1.event:type_name -> rkcy.v1.EventOptions
-	11, // 20: rkcy.v1.field:type_name -> rkcy.v1.FieldOptions
-	12, // 21: rkcy.v1.commands:type_name -> rkcy.v1.CommandsOptions
-	13, // 22: rkcy.v1.command:type_name -> rkcy.v1.CommandOptions
-	15, // 23: rkcy.v1.function:type_name -> rkcy.v1.FunctionOptions
-	0,  // 24: rkcy.v1.crud:type_name -> rkcy.v1.Crud
-	25, // [25:25] is the sub-list for method output_type
-	25, // [25:25] is the sub-list for method input_type
-	18, // [18:25] is the sub-list for extension type_name
-	10, // [10:18] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	7,  // 0: rkcy.v1.ConcernOptions.check:type_name -> rkcy.v1.Check
+	10, // 1: rkcy.v1.ConcernOptions.unique:type_name -> rkcy.v1.Unique
+	11, // 2: rkcy.v1.ConcernOptions.foreign_key:type_name -> rkcy.v1.ForeignKey
+	6,  // 3: rkcy.v1.ConcernOptions.index:type_name -> rkcy.v1.Index
+	4,  // 4: rkcy.v1.ConcernOptions.visibility:type_name -> rkcy.v1.Visibility
+	8,  // 5: rkcy.v1.ConcernOptions.size_limit:type_name -> rkcy.v1.SizeLimit
+	3,  // 6: rkcy.v1.ConcernOptions.membership:type_name -> rkcy.v1.Membership
+	5,  // 7: rkcy.v1.Visibility.readers:type_name -> rkcy.v1.Readers
+	9,  // 8: rkcy.v1.FieldOptions.column:type_name -> rkcy.v1.Column
+	15, // 9: rkcy.v1.CommandOptions.external:type_name -> rkcy.v1.External
+	1,  // 10: rkcy.v1.External.rejected_retry:type_name -> rkcy.v1.External.RejectedRetry
+	18, // 11: rkcy.v1.concern:extendee -> google.protobuf.MessageOptions
+	18, // 12: rkcy.v1.event:extendee -> google.protobuf.MessageOptions
+	19, // 13: rkcy.v1.field:extendee -> google.protobuf.FieldOptions
+	20, // 14: rkcy.v1.commands:extendee -> google.protobuf.ServiceOptions
+	21, // 15: rkcy.v1.command:extendee -> google.protobuf.MethodOptions
+	21, // 16: rkcy.v1.function:extendee -> google.protobuf.MethodOptions
+	21, // 17: rkcy.v1.crud:extendee -> google.protobuf.MethodOptions
+	21, // 18: rkcy.v1.forward:extendee -> google.protobuf.MethodOptions
+	2,  // 19: rkcy.v1.concern:type_name -> rkcy.v1.ConcernOptions
+	17, // 20: rkcy.v1.event:type_name -> rkcy.v1.EventOptions
+	12, // 21: rkcy.v1.field:type_name -> rkcy.v1.FieldOptions
+	13, // 22: rkcy.v1.commands:type_name -> rkcy.v1.CommandsOptions
+	14, // 23: rkcy.v1.command:type_name -> rkcy.v1.CommandOptions
+	16, // 24: rkcy.v1.function:type_name -> rkcy.v1.FunctionOptions
+	0,  // 25: rkcy.v1.crud:type_name -> rkcy.v1.Crud
+	26, // [26:26] is the sub-list for method output_type
+	26, // [26:26] is the sub-list for method input_type
+	19, // [19:26] is the sub-list for extension type_name
+	11, // [11:19] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_options_proto_init() }
@@ -1770,7 +1862,7 @@ func file_rkcy_v1_options_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_options_proto_rawDesc), len(file_rkcy_v1_options_proto_rawDesc)),
-			NumEnums:      1,
+			NumEnums:      2,
 			NumMessages:   16,
 			NumExtensions: 8,
 			NumServices:   0,

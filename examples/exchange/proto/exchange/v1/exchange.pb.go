@@ -865,9 +865,10 @@ const file_exchange_v1_exchange_proto_rawDesc = "" +
 	"\aAccount2T\n" +
 	"\x0eMarketCommands\x124\n" +
 	"\x05Admit\x12\x16.google.protobuf.Empty\x1a\x13.exchange.v1.Market\x1a\f\xb2\x86\x19\b\n" +
-	"\x06Market2h\n" +
-	"\x12WithdrawalCommands\x12@\n" +
-	"\x03Pay\x12\x16.google.protobuf.Empty\x1a\x17.exchange.v1.Withdrawal\"\b\xba\x86\x19\x04\x18\x01\"\x00\x1a\x10\xb2\x86\x19\f\n" +
+	"\x06Market2j\n" +
+	"\x12WithdrawalCommands\x12B\n" +
+	"\x03Pay\x12\x16.google.protobuf.Empty\x1a\x17.exchange.v1.Withdrawal\"\n" +
+	"\xba\x86\x19\x06\x18\x01\"\x020\x02\x1a\x10\xb2\x86\x19\f\n" +
 	"\n" +
 	"WithdrawalBSZQgithub.com/rocketcycle/rocketcycle/examples/exchange/proto/exchange/v1;exchangev1b\x06proto3"
 

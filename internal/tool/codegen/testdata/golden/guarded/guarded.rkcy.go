@@ -240,6 +240,7 @@ func NewHero(h HeroHandler) rkcyimpl.Concern {
 				NewPayload: func() proto.Message { return new(Gold) },
 				NewResult:  func() proto.Message { return new(Hero) },
 				External: &rkcyimpl.External{
+					RejectedRetryHasNoEffect: true,
 					Call: func(ctx concern.Call, instance, payload proto.Message) (proto.Message, error) {
 						return h.Mail(ctx, instance.(*Hero), payload.(*Gold))
 					},

@@ -173,15 +173,15 @@ const file_saga_saga_proto_rawDesc = "" +
 	"\x05Order\x12\x16\n" +
 	"\x06pieces\x18\x01 \x01(\x03R\x06pieces\"!\n" +
 	"\vReservation\x12\x12\n" +
-	"\x04code\x18\x01 \x01(\tR\x04code2\xdc\x03\n" +
+	"\x04code\x18\x01 \x01(\tR\x04code2\xe4\x03\n" +
 	"\rStockCommands\x12<\n" +
 	"\x04Take\x12\x12.golden.saga.Order\x1a\x12.golden.saga.Stock\"\f\xba\x86\x19\b\x12\x06Return\x120\n" +
 	"\x06Return\x12\x12.golden.saga.Order\x1a\x12.golden.saga.Stock\x12E\n" +
 	"\aReserve\x12\x12.golden.saga.Order\x1a\x18.golden.saga.Reservation\"\f\xba\x86\x19\b\x12\x06Cancel\x126\n" +
 	"\x06Cancel\x12\x18.golden.saga.Reservation\x1a\x12.golden.saga.Stock\x127\n" +
-	"\x05Count\x12\x12.golden.saga.Order\x1a\x12.golden.saga.Stock\"\x06\xba\x86\x19\x02\x18\x01\x12R\n" +
-	"\x03Buy\x12\x12.golden.saga.Order\x1a\x18.golden.saga.Reservation\"\x1d\xba\x86\x19\x19\x12\bSendBack\"\r\n" +
-	"\x0390s\x12\x061500ms\x12B\n" +
+	"\x05Count\x12\x12.golden.saga.Order\x1a\x12.golden.saga.Stock\"\x06\xba\x86\x19\x02\x18\x01\x12Z\n" +
+	"\x03Buy\x12\x12.golden.saga.Order\x1a\x18.golden.saga.Reservation\"%\xba\x86\x19!\x12\bSendBack\"\x15\n" +
+	"\x0390s\x12\x061500ms\"\x022s*\x021m\x12B\n" +
 	"\bSendBack\x12\x12.golden.saga.Order\x1a\x18.golden.saga.Reservation\"\b\xba\x86\x19\x04\x18\x01\"\x00\x1a\v\xb2\x86\x19\a\n" +
 	"\x05StockBOZMgithub.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/sagab\x06proto3"
 

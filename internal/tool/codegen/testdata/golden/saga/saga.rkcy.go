@@ -273,8 +273,10 @@ func NewStock(h StockHandler) rkcyimpl.Concern {
 				NewPayload: func() proto.Message { return new(Order) },
 				NewResult:  func() proto.Message { return new(Reservation) },
 				External: &rkcyimpl.External{
-					Within:  90 * time.Second,
-					Timeout: 1500 * time.Millisecond,
+					Within:     90 * time.Second,
+					Timeout:    1500 * time.Millisecond,
+					Backoff:    2 * time.Second,
+					MaxBackoff: 1 * time.Minute,
 					Call: func(ctx concern.Call, instance, payload proto.Message) (proto.Message, error) {
 						return h.Buy(ctx, instance.(*Stock), payload.(*Order))
 					},
