@@ -269,6 +269,11 @@ func (c IdentityOwnerCalls) AsCaller() IdentityOwnerCalls {
 	return IdentityOwnerCalls{rkcyimpl.AsCaller(c.tx)}
 }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c IdentityOwnerCalls) Trusted() IdentityOwnerCalls {
+	return IdentityOwnerCalls{rkcyimpl.Trusted(c.tx)}
+}
+
 // Create calls the step IdentityOwnerCreate.
 func (c IdentityOwnerCalls) Create(in *IdentityOwner) txn.Future[*IdentityOwner] {
 	return txn.Call(c.tx, IdentityOwnerCreate(in))
@@ -277,6 +282,17 @@ func (c IdentityOwnerCalls) Create(in *IdentityOwner) txn.Future[*IdentityOwner]
 // Read calls the step IdentityOwnerRead.
 func (c IdentityOwnerCalls) Read(id string) txn.Future[*IdentityOwner] {
 	return txn.Call(c.tx, IdentityOwnerRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c IdentityOwnerCalls) Find(id string) (_ *IdentityOwner, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c IdentityOwnerCalls) Edit(id string, change func(*IdentityOwner) error) txn.Future[*IdentityOwner] {
+	return rkcyimpl.Edit(c.tx, IdentityOwnerRead(id), (*IdentityOwner).GetId, change)
 }
 
 // Update calls the step IdentityOwnerUpdate.
@@ -412,6 +428,9 @@ func Mailboxes(tx txn.Tx) MailboxCalls { return MailboxCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c MailboxCalls) AsCaller() MailboxCalls { return MailboxCalls{rkcyimpl.AsCaller(c.tx)} }
 
+// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+func (c MailboxCalls) Trusted() MailboxCalls { return MailboxCalls{rkcyimpl.Trusted(c.tx)} }
+
 // Create calls the step MailboxCreate.
 func (c MailboxCalls) Create(in *Mailbox) txn.Future[*Mailbox] {
 	return txn.Call(c.tx, MailboxCreate(in))
@@ -420,6 +439,17 @@ func (c MailboxCalls) Create(in *Mailbox) txn.Future[*Mailbox] {
 // Read calls the step MailboxRead.
 func (c MailboxCalls) Read(id string) txn.Future[*Mailbox] {
 	return txn.Call(c.tx, MailboxRead(id))
+}
+
+// Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
+func (c MailboxCalls) Find(id string) (_ *Mailbox, found bool, _ error) {
+	return txn.Found(c.Read(id).Get())
+}
+
+// Edit waits for an instance, passes it to change, and updates the fields that have changed. If the instance
+// is missing or change fails, the future has that error. A saga cannot use Edit.
+func (c MailboxCalls) Edit(id string, change func(*Mailbox) error) txn.Future[*Mailbox] {
+	return rkcyimpl.Edit(c.tx, MailboxRead(id), (*Mailbox).GetId, change)
 }
 
 // Update calls the step MailboxUpdate.
