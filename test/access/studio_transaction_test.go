@@ -52,9 +52,17 @@ func TestStepsInStudio(t *testing.T) {
 	})
 	createThenEdit := script("createThenEdit", func(tx txn.Tx) error {
 		studiov1.Items(tx).AsCaller().Create(&studiov1.Item{Id: "i", Booking: "b1"})
-		studiov1.Items(tx).Update(&studiov1.Item{Id: "i", Name: "mat"}, "name")
+		studiov1.Items(tx).Trusted().Update(&studiov1.Item{Id: "i", Name: "mat"}, "name")
 		return nil
 	})
+	add := func(name string, items func(txn.Tx) studiov1.ItemCalls) txn.Function {
+		return script(name, func(tx txn.Tx) error {
+			items(tx).Create(&studiov1.Item{Id: "i", Buyer: tx.Caller().Name, Booking: "b1"})
+			return nil
+		})
+	}
+	addPlainly := add("addPlainly", studiov1.Items)
+	addTrusted := add("addTrusted", func(tx txn.Tx) studiov1.ItemCalls { return studiov1.Items(tx).Trusted() })
 	account := &studiov1.Account{Bank: "other"}
 	// The users are the customer, a teacher, a cleaner and a stranger.
 	users := [4]string{"alice", "tess", "carl", "mallory"}
@@ -78,6 +86,11 @@ func TestStepsInStudio(t *testing.T) {
 			studiov1.ItemUpsert(&studiov1.Item{Id: "i", Cart: "c1"}, "cart").AsCaller().Step, [4]errcode.Code{missing, ok, ok, missing},
 		},
 		"refer, and then write again": {invoke(createThenEdit).Step, [4]errcode.Code{ok, ok, missing, missing}},
+		"refer in a function":         {invoke(addPlainly).Step, [4]errcode.Code{ok, ok, missing, missing}},
+		"refer in a trusted call":     {invoke(addTrusted).Step, [4]errcode.Code{ok, ok, ok, ok}},
+		"update without AsCaller": {
+			studiov1.BookingUpdate(&studiov1.Booking{Id: "b1"}, "class").Step, [4]errcode.Code{ok, denied, missing, missing},
+		},
 		"change a reference": {
 			studiov1.ItemUpdate(&studiov1.Item{Id: "own", Cart: "c2"}, "cart").AsCaller().Step,
 			[4]errcode.Code{missing, missing, missing, missing},
@@ -98,7 +111,7 @@ func TestStepsInStudio(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			for i, user := range users {
 				r := concerntest.NewRunner(t, concerntest.Config{
-					Concerns: studioApplication(studio{}).Concerns, Functions: []txn.Function{scan, createThenEdit},
+					Concerns: studioApplication(studio{}).Concerns, Functions: []txn.Function{scan, createThenEdit, addPlainly, addTrusted},
 				})
 				r.Put(staffer("tess", studiov1.Role_TEACHER), staffer("carl", studiov1.Role_CLEANER), booking("b1"),
 					&studiov1.Cart{Id: "c1", Org: "yoga", Account: &studiov1.Account{Number: "1"}}, &studiov1.Cart{Id: "c2", Org: "other"},

@@ -99,7 +99,7 @@ func (s *Concern) constrain(call *modelapi.Call, before []string, after proto.Me
 			}
 			out = append(out, &rkcyv1.Step{
 				Concern: r.Concern, Key: now, Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ,
-				Owner: txnstate.OwnerOf(s.Definition.Name, key), AsCaller: callerSetsFields(call),
+				Owner: txnstate.OwnerOf(s.Definition.Name, key), AsCaller: s.mustSeeParent(call, r.Concern),
 			})
 		}
 	}

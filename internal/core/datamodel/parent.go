@@ -3,25 +3,46 @@ package datamodel
 import (
 	"slices"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// callerSetsFields reports whether an end user has chosen the fields of a call's instance, and so must see the parents to
-// which it newly refers. Otherwise the user could add a child to anybody's instance.
-func callerSetsFields(call *modelapi.Call) bool {
-	if !call.Visit.GetTxn().GetEndUser() || txnstate.Undoing(call.Visit) {
+// mustSeeParent reports whether an end user must see the instance of the named Concern to which a call's instance newly
+// refers. Otherwise the user could add a child to anybody's instance, whose owner could then not delete that.
+func (s *Concern) mustSeeParent(call *modelapi.Call, parent string) bool {
+	if !isGuarded(call.Visit) {
 		return false
 	}
-	setsFields := func(s *rkcyv1.Step) bool {
-		switch s.GetCommand() {
-		case txn.CommandCreate, txn.CommandUpdate, txn.CommandUpsert, txn.CommandEnsure:
-			return s.GetAsCaller() && txnstate.SameInstance(s, call.Step)
+	// A function may choose a parent that belongs to nobody, even if no end user sees it.
+	canBeOwned := s.Rules.Concern(parent).Protects()
+	needsCheck := func(step *rkcyv1.Step) bool {
+		if !txnstate.SameInstance(step, call.Step) || step.GetAccess() == rkcyv1.Access_ACCESS_READ {
+			return false
 		}
-		return false
+		untrusted := canBeOwned && step.GetTrust() != rkcyv1.Trust_TRUST_FULL
+		switch step.GetCommand() {
+		case txn.CommandCreate, txn.CommandUpdate, txn.CommandUpsert, txn.CommandEnsure:
+			return untrusted || step.GetAsCaller()
+		case txn.CommandSchedule, txn.CommandCancel:
+			return false
+		}
+		return untrusted && step.GetOwner() == ""
 	}
 	// Each write of an instance replaces the constraints of the earlier ones, so it must keep their check.
-	return setsFields(call.Step) || slices.ContainsFunc(call.Visit.GetSteps(), setsFields)
+	return needsCheck(call.Step) || slices.ContainsFunc(call.Visit.GetSteps(), needsCheck)
+}
+
+// errHidden returns the error of a step whose instance is missing, or hidden from its caller.
+func (s *Concern) errHidden(step *rkcyv1.Step) error {
+	err := s.missing(step.GetKey())
+	if step.GetOwner() == "" {
+		return err
+	}
+	return txn.Errorf(errcode.NotFound, "%s%s", txn.AsError(err).Message, staffnote.ForDevelopers(
+		"an end user can refer only to a %s that it sees; if that is not required, add Trusted() to each call that writes the child",
+		s.Definition.Name))
 }

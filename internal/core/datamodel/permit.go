@@ -57,7 +57,7 @@ func (s *Concern) permit(v *rkcyv1.Visit, c *Command, step *rkcyv1.Step, instanc
 	case s.Definition.Mapping.InsertOnly:
 		err = s.errInsertOnly()
 	case level == access.None: // any other error would reveal that the hidden instance exists
-		err = s.missing(step.GetKey())
+		err = s.errHidden(step)
 	case s.rule.Members != nil && !c.readOnly && !s.rule.MayWrite(caller, level):
 		err = txn.Errorf(errcode.PermissionDenied, "a member with the role %s may not run %s on %s %q",
 			caller.Role, c.Name, name, step.GetKey())
