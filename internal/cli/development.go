@@ -33,15 +33,14 @@ func (f *runFlags) develop(cfg *platformfile.Config, dir string) {
 	}
 }
 
-// developmentDir returns service.Host.DevelopmentDir.
+// developmentDir returns service.Host.DevelopmentDir. A process is in development only if it has a development key. Any
+// caller is then an admin, so a convenience such as a logged link reveals nothing more. --embedded alone does not
+// count, because a platform on one machine runs in production with it.
 func (f *runFlags) developmentDir() string {
-	switch {
-	case f.devKey != "": // the child processes of an embedded run get only this flag
-		return filepath.Dir(f.devKey)
-	case f.embedded:
-		return f.dataDir
+	if f.devKey == "" {
+		return ""
 	}
-	return ""
+	return filepath.Dir(f.devKey)
 }
 
 // issuer returns the issuer of the edge's development tokens, or nil outside development mode.

@@ -162,8 +162,11 @@ func TestEmbeddedRunDevelopsOnlyIfPrivateAndOpen(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var f runFlags
-		f.develop(&cfg, ".game")
+		f := runFlags{embedded: true, dataDir: ".game"}
+		f.develop(&cfg, f.dataDir)
+		if dir := f.developmentDir(); (dir != "") != want {
+			t.Errorf("with the edge %s, services get the development directory %q", edge, dir)
+		}
 		if (f.devKey != "") != want || cfg.GetEdge().GetAdminApi() != want {
 			t.Errorf("with the edge %s, the key is %q, and admin_api is %v", edge, f.devKey, cfg.GetEdge().GetAdminApi())
 		}
