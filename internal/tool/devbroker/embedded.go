@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"math"
 	"net"
 	"os"
 	"path/filepath"
@@ -47,8 +46,9 @@ func properties(more map[string]string) map[string]string {
 		"message.max.bytes": strconv.Itoa(10<<20 + 64<<10),
 		// The interval at which retention is enforced.
 		"log.cleaner.backoff.ms": "60000",
-		// Keep group offsets even if the platform is not started for a long time.
-		"offsets.retention.minutes": strconv.Itoa(math.MaxInt32),
+		// Keep group offsets even if the platform is not started for a long time. kfake converts the value to a
+		// time.Duration, which overflows at 292 years, and would then expire every offset at once.
+		"offsets.retention.minutes": strconv.Itoa(100 * 365 * 24 * 60),
 	}
 	maps.Copy(p, more)
 	return p
