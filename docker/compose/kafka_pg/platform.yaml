@@ -20,10 +20,10 @@ storage:
   targets:
     - name: main
       role: primary
-      dsn: postgres://rpg:rpg@postgres:5432/rpg
+      dsn: postgres://rpg:rpg@postgres:5432/rpg?sslmode=disable
     - name: secondary
       role: secondary
-      dsn: postgres://rpg:rpg@postgres-secondary:5432/rpg
+      dsn: postgres://rpg:rpg@postgres-secondary:5432/rpg?sslmode=disable
 
 processor:
   cache_bytes: 256MiB

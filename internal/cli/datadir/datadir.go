@@ -29,6 +29,9 @@ func RecordDatabase(dir, dsn string) error {
 		return program.Usagef("the log in %s belongs to an embedded database, so it cannot be used with %s; "+
 			"remove the override, such as RKCY_POSTGRES_DSN, or choose another --data-dir", dir, pgclient.Redact(dsn))
 	}
+	if err := pgclient.CheckSSLMode(dsn); err != nil { // RecordedDatabase would take it for an older one
+		return program.Usagef("%w", err)
+	}
 	if recorded, _ := RecordedDatabase(dir); recorded == dsn {
 		return nil
 	}
@@ -50,7 +53,7 @@ func RecordedDatabase(dir string) (string, error) {
 	if errors.Is(err, os.ErrNotExist) {
 		return "", nil
 	}
-	return strings.TrimSpace(string(raw)), err
+	return pgclient.WithDefaultSSLMode(strings.TrimSpace(string(raw))), err
 }
 
 // HasRun reports whether dir holds the data of an embedded run, or is prepared for one.

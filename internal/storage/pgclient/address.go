@@ -29,6 +29,9 @@ func ParseDSN(dsn string) (*pgxpool.Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("DSN %s: %s", Redact(dsn), Redact(reason(err)))
 	}
+	if err := CheckSSLMode(dsn); err != nil {
+		return nil, err
+	}
 	if err := readPassword(cfg.ConnConfig); err != nil {
 		return nil, fmt.Errorf("DSN %s: %w", Redact(dsn), err)
 	}

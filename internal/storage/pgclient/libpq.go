@@ -91,6 +91,9 @@ func libpqConnectionOf(dsn string) (libpqConnection, error) {
 			params[key] = given[key]
 		}
 	}
+	if given["ssl"] == "true" && given["sslmode"] == "" { // the spelling of JDBC, which a URL may use
+		params["sslmode"] = "require"
+	}
 	// Without a CA file, pgx trusts the system's root CAs, but libpq does not.
 	if strings.HasPrefix(cmp.Or(given["sslmode"], os.Getenv("PGSSLMODE")), "verify-") && c.TLSConfig != nil && c.TLSConfig.RootCAs == nil {
 		params["sslrootcert"] = systemRoots()

@@ -25,7 +25,7 @@ secretGenerator:
   - name: rpg-servers
     literals:
       - RKCY_KAFKA_BOOTSTRAP=kafka:19092
-      - RKCY_POSTGRES_DSN=postgres://rpg:rpg@postgres:5432/rpg
+      - RKCY_POSTGRES_DSN=postgres://rpg:rpg@postgres:5432/rpg?sslmode=disable
 
 replicas:
   - name: rpg-process
