@@ -27,6 +27,7 @@ schedules:
     time_zone: Europe/Berlin
     method: shop.v1.ShopService/MakeReport
     time_field: at
+    missed: all
 
 edge:
   http: 127.0.0.1:11370

@@ -100,7 +100,7 @@ func TestOperatorActionsAreAudited(t *testing.T) {
 
 	s.want(t, 0, []string{"has no schedules"}, "status", "--schedules")
 	paid := s.rewrite(t, "concerns:",
-		`schedules: [{name: salary, cron: "@daily", method: rpg.v1.RpgService/FundCharacter, request: {id: c1}}]
+		`schedules: [{name: salary, cron: "@daily", missed: once, method: rpg.v1.RpgService/FundCharacter, request: {id: c1}}]
 concerns:`)
 	paid.want(t, 0, []string{"add schedule salary: rpg.v1.RpgService/FundCharacter at @daily in UTC"}, "platform",
 		"update", "--ack-timeout", "1m")

@@ -145,6 +145,9 @@ func checkReplacement(ctx context.Context, brokers kafka.Config, cfg platformfil
 		return err
 	}
 	defer admin.Close()
+	if err := cfg.CheckMissed(nil); err != nil {
+		return err
+	}
 	config, err := rollout.FirstConfig(ctx, admin, cfg)
 	if err != nil {
 		return err

@@ -84,7 +84,7 @@ func TestDrillJobDeletesOldRows(t *testing.T) {
 func jobDeletesOldRows(t *testing.T, rows int) {
 	s, migrations := newBareServers(t), t.TempDir()
 	s.dsn = devpostgres.Test(t).NewDatabase(t)
-	s.write(fmt.Sprintf("name: %s\nstorage: {targets: [{name: main}]}\nschedules: [{name: nightly, cron: %q, job: fell}]\n",
+	s.write(fmt.Sprintf("name: %s\nstorage: {targets: [{name: main}]}\nschedules: [{name: nightly, cron: %q, job: fell, missed: once}]\n",
 		s.name, audit.DistantCron()))
 	self, err := os.Executable()
 	if err != nil {

@@ -149,7 +149,7 @@ func TestBrowserPages(t *testing.T) {
 	file := fmt.Sprintf("name: %s\nenvironment: %s\nconcerns:\n  - {name: player, partitions: 2}\n"+
 		"  - {name: character, partitions: 4, retention: {storage: 48h}}\n"+
 		"storage: {targets: [{name: main, role: primary}]}\n"+
-		"schedules: [{name: salary, cron: %q, method: rpg.v1.RpgService/FundCharacter}]\n",
+		"schedules: [{name: salary, cron: %q, missed: once, method: rpg.v1.RpgService/FundCharacter}]\n",
 		w.cfg.GetName(), w.cfg.GetEnvironment(), w.cfg.GetSchedules()[0].GetCron())
 	eval[string](p, "document.querySelector('textarea').value = "+quote(file)+"; ''")
 	p.button("main", "Preview changes")

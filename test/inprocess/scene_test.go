@@ -93,7 +93,10 @@ func newScene(t testing.TB, options ...fileOption) *scene {
 	}
 	// The schedule runs only when a test triggers it, and pays c1 one gold.
 	file.Schedules = []*platformv1.Schedule{
-		{Name: new("salary"), Cron: new(audit.DistantCron()), Method: new("rpg.v1.RpgService/FundCharacter"), Request: gold},
+		{
+			Name: new("salary"), Cron: new(audit.DistantCron()), Missed: new("once"),
+			Method: new("rpg.v1.RpgService/FundCharacter"), Request: gold,
+		},
 	}
 	w.cfg = w.application(nil).Complete(file)
 	w.published = publish(t, w.stream, w.cfg).GetConfig()

@@ -31,6 +31,7 @@ schedules:
   - name: salary
     cron: "0 3 * * *"
     time_zone: Europe/Berlin
+    missed: once
     method: rpg.v1.RpgService/FundCharacter
     request: {id: c1, currency: {gold: 1}}
 `

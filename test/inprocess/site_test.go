@@ -90,7 +90,7 @@ func newSite(t *testing.T, authenticated bool, more ...node.Concern) *site {
 	file.Storage.TraceCalls = new(true)
 	// The schedule runs only when a test triggers it, and then fails because it names no character.
 	file.Schedules = []*platformv1.Schedule{
-		{Name: new("salary"), Cron: new(audit.DistantCron()), Method: new("rpg.v1.RpgService/FundCharacter")},
+		{Name: new("salary"), Cron: new(audit.DistantCron()), Missed: new("once"), Method: new("rpg.v1.RpgService/FundCharacter")},
 	}
 	w.cfg = app.Complete(file)
 	if *screenshots != "" {

@@ -98,3 +98,33 @@ func TestOmittedCountsKeepThePublishedOnes(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyNewSchedulesMustSetMissed(t *testing.T) {
+	parse := func(schedules string) platformfile.Config {
+		c, err := platformfile.Parse([]byte("name: x\nschedules: ["+schedules+"]"), "x.yaml")
+		if err != nil { // the file in an older backup has no such setting
+			t.Fatal(err)
+		}
+		return c
+	}
+	without, with := parse(`{name: bill, cron: "@daily", job: j}`), parse(`{name: bill, cron: "@daily", job: j, missed: all}`)
+	other := parse(`{name: other, cron: "@daily", job: j}`)
+	for _, published := range []platformfile.Config{parse(""), with, other} {
+		if err := without.CheckMissed(published.GetSchedules()); err == nil || !strings.Contains(err.Error(), "schedules[0].missed: is missing") {
+			t.Errorf("after %v: got %v, want a refusal", published.GetSchedules(), err)
+		}
+		if err := with.CheckMissed(published.GetSchedules()); err != nil {
+			t.Error(err)
+		}
+	}
+	if err := without.CheckMissed(without.GetSchedules()); err != nil {
+		t.Errorf("a published schedule is refused: %v", err)
+	}
+}
+
+func TestRoleClaimNeedsRoles(t *testing.T) {
+	_, err := platformfile.Parse([]byte(`{name: x, edge: {auth: {issuers: [{url: "https://id.example", role_claim: groups}]}}}`), "x.yaml")
+	if err == nil || !strings.Contains(err.Error(), "edge.auth.issuers[0].role_claim: needs roles") {
+		t.Errorf("got %v, want a refusal", err)
+	}
+}

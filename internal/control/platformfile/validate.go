@@ -91,6 +91,21 @@ func (c Config) CheckCalls(call func(method string, request []byte) error, jobs 
 	return k.errs.Err()
 }
 
+// CheckMissed reports the schedules that do not say what to do about missed runs, in the same form as Validate. It is
+// not part of Validate, because format version 1 made the setting optional: a schedule that is published without it,
+// or that comes from a backup, keeps the meaning "once".
+func (c Config) CheckMissed(published []*platformv1.Schedule) error {
+	k := &checker{source: c.source}
+	for i, s := range c.GetSchedules() {
+		publishedWithout := func(p *platformv1.Schedule) bool { return p.GetName() == s.GetName() && p.Missed == nil }
+		if s.Missed == nil && !slices.ContainsFunc(published, publishedWithout) {
+			k.errorf(fmt.Sprintf("schedules[%d].missed", i), "is missing; say what happens to the runs that an outage delays: "+
+				"all makes up each one, as billing needs; once makes up only the latest; skip drops them")
+		}
+	}
+	return k.errs.Err()
+}
+
 type checker struct {
 	source *protofile.File
 	errs   protofile.Faults
@@ -405,6 +420,12 @@ func (k *checker) edge(e *platformv1.Edge) {
 		_, notRange := netip.ParsePrefix(p)
 		if _, notAddr := netip.ParseAddr(p); notRange != nil && notAddr != nil {
 			k.errorf(fmt.Sprintf("edge.trusted_proxies[%d]", i), "%q is not an IP address or a range such as 10.0.0.0/8", p)
+		}
+	}
+	for i, issuer := range e.GetAuth().GetIssuers() {
+		if issuer.GetRoleClaim() != "" && len(issuer.GetRoles()) == 0 {
+			k.errorf(fmt.Sprintf("edge.auth.issuers[%d].role_claim", i),
+				"needs roles, which says what values of the claim grant a role, as in roles: {support: viewer, sre: operator}")
 		}
 	}
 	callers := make([]string, len(e.GetCallers()))

@@ -55,6 +55,9 @@ func PrepareUpdate(ctx context.Context, log kafka.Config, cfg platformfile.Confi
 	}
 	return prepare(ctx, log, cfg.Names(), func(s *registry.State) (*rkcyv1.PlatformConfig, error) {
 		current := s.Current.GetConfig()
+		if err := cfg.CheckMissed(current.GetSchedules()); err != nil {
+			return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
+		}
 		wanted := inheritPartitionKeys(cfg, current).WithPublishedCounts(current)
 		// This precedes the plan, whose remedy for too few partitions would make things worse without a partition key.
 		if err := wanted.CheckWorkers(current); err != nil {

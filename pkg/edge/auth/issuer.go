@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
-	"slices"
 	"strings"
 	"time"
 	"unicode"
@@ -40,8 +39,8 @@ type Issuer struct {
 	// are split at spaces. A token without a role identifies an end user. The default is "role" if Roles is set;
 	// with neither, the issuer cannot grant a role.
 	RoleClaim string
-	// Roles maps claim values to roles. If it is empty, the standard role names apply. Otherwise only its keys
-	// grant a role, so that the issuer can use a name such as "admin" for another purpose.
+	// Roles maps claim values to roles. RoleClaim requires it. Only its keys grant a role, because the issuer may use
+	// a name such as "admin" for another purpose.
 	Roles map[string]Role
 	// TenantClaim, if set, names the claim that holds the tenant, in the same way as RoleClaim.
 	// Its value is a string or an integer; 7 and "7" name the same tenant.
@@ -79,6 +78,7 @@ func validateIssuers(issuers []Issuer) error {
 		check(usable(c.Name) && !strings.Contains(c.Name, separator),
 			"the name %q must be 1 to 256 bytes of printable text without %q", c.Name, separator)
 		check(c.Audience != "", "the audience is missing; without it, tokens issued for other services would be accepted")
+		check(c.RoleClaim == "" || len(c.Roles) > 0, "RoleClaim needs Roles, which says what values of the claim grant a role")
 		check(c.Leeway > 0, "the leeway must not be negative")
 		if c.JWKS == "" || isURL(c.JWKS) {
 			err := checkURL(cmp.Or(c.JWKS, c.URL))
@@ -197,11 +197,7 @@ func (i *issuer) role(claims jwt.MapClaims) Role {
 	}
 	role := None
 	for _, name := range names {
-		found := i.cfg.Roles[name]
-		if len(i.cfg.Roles) == 0 && slices.Contains(RoleNames(), name) {
-			found, _ = ParseRole(name)
-		}
-		role = max(role, found)
+		role = max(role, i.cfg.Roles[name])
 	}
 	return role
 }

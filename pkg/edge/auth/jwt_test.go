@@ -108,7 +108,7 @@ func testTokens(t *testing.T) {
 	}
 	file := id.file()
 	now := tokenTime
-	base := auth.Issuer{URL: idURL, Name: "id", JWKS: file, Audience: "rpg", RoleClaim: "role", TenantClaim: "org.id"}
+	base := auth.Issuer{URL: idURL, Name: "id", JWKS: file, Audience: "rpg", Roles: ownNames, TenantClaim: "org.id"}
 	a := newAuth(t, auth.Config{Issuers: []auth.Issuer{base}, Clock: func() time.Time { return now }})
 
 	p, err := a.Authenticate(t.Context(), bearer(id.sign(claims(nil))))
@@ -183,14 +183,25 @@ func testTokens(t *testing.T) {
 func TestClaimsNamedByURLs(t *testing.T) {
 	id := newIssuer(t, "k1")
 	const roles, org = "https://game.example/roles", "https://game.example/org"
-	a := fromFile(t, id, auth.Issuer{RoleClaim: roles, TenantClaim: org})
+	a := fromFile(t, id, auth.Issuer{RoleClaim: roles, Roles: ownNames, TenantClaim: org})
 	p, err := a.Authenticate(t.Context(), bearer(id.sign(claims(jwt.MapClaims{roles: []string{"viewer"}, org: "acme"}))))
 	if err != nil || p.Role != auth.Viewer || p.Tenant != "id|acme" {
 		t.Errorf("got %+v, %v; want a viewer of the tenant acme", p, err)
 	}
 }
 
-// Without a mapping, only the exact name of a role grants it.
+// ownNames is the mapping for an issuer that uses the platform's names of roles.
+var ownNames = map[string]auth.Role{"viewer": auth.Viewer, "submitter": auth.Submitter, "operator": auth.Operator, "admin": auth.Admin}
+
+// Without a mapping, any group that the issuer calls "admin" would be the platform's.
+func TestRoleClaimNeedsRoles(t *testing.T) {
+	err := auth.Config{Issuers: []auth.Issuer{{URL: idURL, Audience: "rpg", RoleClaim: "groups"}}}.Validate()
+	if err == nil || !strings.Contains(err.Error(), "RoleClaim needs Roles") {
+		t.Errorf("got %v, want a refusal", err)
+	}
+}
+
+// Only an exact key of the mapping grants a role.
 func TestUnknownRoleNamesMakeAnEndUser(t *testing.T) {
 	id := newIssuer(t, "k1")
 	for _, c := range []struct {
@@ -200,7 +211,7 @@ func TestUnknownRoleNamesMakeAnEndUser(t *testing.T) {
 		{"role", "admin", auth.Admin}, {"role", "player", auth.None}, {"role", "Admin", auth.None}, {"role", "guild admin", auth.None},
 		{"role", "none", auth.None}, {"role", "", auth.None}, {"scope", "openid viewer", auth.Viewer},
 	} {
-		a := fromFile(t, id, auth.Issuer{RoleClaim: c.claim})
+		a := fromFile(t, id, auth.Issuer{RoleClaim: c.claim, Roles: ownNames})
 		p, err := a.Authenticate(t.Context(), bearer(id.sign(claims(jwt.MapClaims{c.claim: c.value}))))
 		if err != nil || p.Role != c.want || p.EndUser() != (c.want == auth.None) {
 			t.Errorf("%s is %q: %v, %v", c.claim, c.value, p, err)
