@@ -30,7 +30,7 @@ var (
 		{"bigint", []string{"0", "1", "-7", "9223372036854775807"}, nil, []string{"@ * 2 <> 2"}},
 		{"varchar(2)", []string{"a", "A", "ää", "abc", "b"}, nil, []string{"@ IN ('a', 'ää', 'b')"}},
 		{"character(2)", []string{"a", "A", "ab", "abc"}, []string{"a "}, []string{"@ <> 'a '"}},
-		{"numeric(3,1)", []string{"1.5", "0.0", "-2.0", "99.9", "100.0", "NaN"}, []string{"1.50", "-0.0", "-2"},
+		{"numeric(3,1)", []string{"1.5", "0.0", "-2.0", "99.9", "100.0", "-0.5"}, []string{"1.50", "-0.0", "-2"},
 			[]string{"@ < 2", "@ * 2 <> 3"}},
 		{"uuid", []string{
 			"018f6b1e-3c5a-7d2e-9b40-5f1c2a7e6d83", "118f6b1e-3c5a-7d2e-9b40-5f1c2a7e6d83",

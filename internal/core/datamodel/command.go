@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -70,6 +71,7 @@ type Concern struct {
 	members *access.Memberships
 	// undefined is set in a Placeholder. It is the error for a command.
 	undefined *txn.Error
+	numerics  []pgtype.Numeric
 }
 
 // All returns the commands in any order.
@@ -100,6 +102,7 @@ func New(def rkcyimpl.Concern) (*Concern, error) {
 		return nil, err
 	}
 	s := &Concern{Definition: def, traits: traitsOf(def), byName: map[string]*Command{}, rule: rule}
+	s.numerics = pgtype.Numerics(def.New().ProtoReflect().Descriptor())
 	for _, c := range []*Command{
 		{Name: txn.CommandCreate, run: s.creator(def.ValidateCreate)},
 		{Name: txn.CommandRead, readOnly: true, run: s.read},
@@ -278,7 +281,7 @@ func (s *Concern) update(ctx concern.Context, instance proto.Message, payload []
 	}
 	if s.Definition.ValidateUpdate != nil {
 		validate := func(before proto.Message) error { return s.Definition.ValidateUpdate(ctx, before, after) }
-		if err := lend("ValidateUpdate", instance, validate); err != nil {
+		if err := lend("ValidateUpdate", s.forValidation(instance, after), validate); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -313,7 +316,7 @@ func (s *Concern) delete(ctx concern.Context, instance proto.Message, _ []byte) 
 	}
 	if s.Definition.ValidateDelete != nil {
 		validate := func(before proto.Message) error { return s.Definition.ValidateDelete(ctx, before) }
-		if err := lend("ValidateDelete", instance, validate); err != nil {
+		if err := lend("ValidateDelete", s.forValidation(instance, nil), validate); err != nil {
 			return nil, nil, err
 		}
 	}

@@ -54,6 +54,9 @@ func (s *Concern) call(
 	if err == nil && s.Definition.Fit != nil {
 		err = s.Definition.Fit(ctx.EffectiveTime(), after)
 	}
+	if err == nil && !txnstate.Undoing(v) { // a compensation restores what was there
+		err = s.checkFinite(stored, after)
+	}
 	return after, result, err
 }
 
