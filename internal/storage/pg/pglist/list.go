@@ -63,8 +63,8 @@ func (l *Lister) Read(ctx context.Context, complete bool, fn func(pgx.Tx) error)
 	return l.Binding.InSnapshot(ctx, l.DB, l.Own, complete, fn)
 }
 
-// List returns a page of instances from the tables. It returns the same errors as Load, and
-// errcode.InvalidArgument for an invalid request.
+// List returns a page of instances from the tables. It returns the same errors as Load, errcode.InvalidArgument for an
+// invalid request, and errcode.Unavailable if a rejected row could affect the page.
 func (l *Lister) List(ctx context.Context, in Request) (*Page, error) {
 	tbl, err := l.table(in.Concern)
 	if err != nil {
@@ -92,10 +92,16 @@ func (l *Lister) List(ctx context.Context, in Request) (*Page, error) {
 		if err = l.checkPlan(ctx, db, q, in); err != nil {
 			return err
 		}
-		if page, err = q.read(ctx, db, l.preamble(q, in)); err == nil && in.Caller.EndUser {
+		var rejected map[string]*rkcyv1.Instance
+		work := l.preamble(q, in)
+		queueRejected(work, in.Concern, &rejected)
+		if page, err = q.read(ctx, db, work); err == nil && in.Caller.EndUser {
 			page, err = q.visible(ctx, db, in, page)
 		}
-		return err
+		if err != nil {
+			return err
+		}
+		return q.checkUnaffected(in, page, rejected)
 	}
 	switch {
 	case in.Complete:
@@ -106,7 +112,11 @@ func (l *Lister) List(ctx context.Context, in Request) (*Page, error) {
 				func(tx pgx.Tx) error { return read(ctx, tx) })
 		})
 	default:
-		err = l.withTimeout(ctx, func(ctx context.Context, conn *pgxpool.Conn) error { return read(ctx, conn) })
+		err = l.withTimeout(ctx, func(ctx context.Context, conn *pgxpool.Conn) error {
+			db := inOneBatch{conn}
+			defer db.end(ctx)
+			return read(ctx, db)
+		})
 	}
 	if err != nil {
 		return nil, listError(in, err)

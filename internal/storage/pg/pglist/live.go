@@ -72,10 +72,7 @@ func (l *Lister) Scan(
 	var rejected map[string]*rkcyv1.Instance
 	work := l.preamble(q, in)
 	work.Queue(selectFrontier).QueryRow(func(row pgx.Row) error { return row.Scan(&at.CutNumber, &at.Frontier) })
-	work.Queue(selectAllRejected, in.Concern).Query(func(rows pgx.Rows) (err error) {
-		rejected, err = pgtable.CollectRejected(rows)
-		return err
-	})
+	queueRejected(work, in.Concern, &rejected)
 	err = pgx.BeginTxFunc(ctx, l.DB, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
 		page, err := q.read(ctx, tx, work)
 		if err != nil {

@@ -24,7 +24,7 @@ type Request struct {
 	Masked bool
 	// After and Last, if not empty, select the keys above After and up to Last. They need an empty OrderBy.
 	After, Last string
-	// Complete makes the list fail while the database has rejected rows, instead of omitting them.
+	// Complete makes the list fail while the database has any rejected row, even one that cannot affect it.
 	Complete bool
 	// NewestFirst replaces the default order; see Page.ByTime. Count asks for Page.Size.
 	NewestFirst, Count bool
