@@ -243,7 +243,7 @@ Privileges are not restored; if you use several roles, run "db grants --apply" a
 						"dry run: the backup is intact and can be restored; nothing was changed")
 				}
 				progressOf(cmd)("running pg_restore")
-				if err := b.Restore(cmd.Context(), target); err != nil {
+				if err := b.Restore(cmd.Context(), target, app.Migrations); err != nil {
 					return fmt.Errorf("storage target %s: %w", t.GetName(), err)
 				}
 				if err := pg.CheckMigrated(cmd.Context(), target, app.Migrations); err != nil {

@@ -15,7 +15,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -29,9 +28,15 @@ func newDatabase(app node.Application) *cobra.Command {
 }
 
 func newMigrate(app node.Application) *cobra.Command {
+	var restored bool
 	cmd := targetCommand(app, "migrate",
 		"Apply pending migrations to every storage target, and guard its tables against writes by other programs", false,
 		func(ctx context.Context, t targetSession) error {
+			if restored {
+				if err := pg.MarkRestored(ctx, t.Target, app.Migrations); err != nil {
+					return err
+				}
+			}
 			if err := t.migrate(ctx, app); err != nil {
 				return err
 			}
@@ -40,6 +45,9 @@ func newMigrate(app node.Application) *cobra.Command {
 			}
 			return nil
 		})
+	cmd.Flags().BoolVar(&restored, "restored", false,
+		"the database was restored without \"db restore\", or its log is lost: replay migrations that have run before,\n"+
+			"even if they change stored values or add constraints")
 	// A migration may have to outwait a report, or build a large index. Warnings say what it waits for.
 	for name, value := range map[string]string{"timeout": time.Hour.String(), "log-level": "warn"} {
 		f := cmd.Flags().Lookup(name)
@@ -57,7 +65,7 @@ func (t targetSession) migrate(ctx context.Context, app node.Application) error 
 		return err
 	}
 	before, _ := t.Position(ctx) // a new database has none
-	applied, err := pgmigrate.Up(ctx, t.dsn, app.Migrations, t.logger)
+	applied, err := t.up(ctx, app)
 	if err != nil {
 		return err
 	}
@@ -245,6 +253,10 @@ type targetSession struct {
 	name, dsn string
 	logger    *slog.Logger
 	out       io.Writer
+	// cfg is the platform that the target belongs to. If that is an embedded run whose broker is not running, stoppedRun is
+	// its data directory. Only targetCommand and eachTarget set them.
+	cfg        platformfile.Config
+	stoppedRun string
 }
 
 // printf prints a line prefixed with the target's name.
@@ -259,7 +271,7 @@ func withTarget(app node.Application, t *platformv1.Target, logger *slog.Logger,
 		return err
 	}
 	defer target.Close()
-	if err := do(targetSession{target, t.GetName(), t.GetDsn(), logger, out}); err != nil {
+	if err := do(targetSession{Target: target, name: t.GetName(), dsn: t.GetDsn(), logger: logger, out: out}); err != nil {
 		return fmt.Errorf("storage target %s: %w", t.GetName(), err)
 	}
 	return nil
@@ -268,7 +280,11 @@ func withTarget(app node.Application, t *platformv1.Target, logger *slog.Logger,
 // eachTarget calls withTarget for each storage target, until one fails.
 func eachTarget(app node.Application, cfg platformfile.Config, logger *slog.Logger, out io.Writer, do func(targetSession) error) error {
 	for _, t := range cfg.GetStorage().GetTargets() {
-		if err := withTarget(app, t, logger, out, do); err != nil {
+		err := withTarget(app, t, logger, out, func(s targetSession) error {
+			s.cfg = cfg
+			return do(s)
+		})
+		if err != nil {
 			return err
 		}
 	}
@@ -290,13 +306,20 @@ func targetCommand(app node.Application, use, short string, every bool, do func(
 			}
 			ctx, cancel := context.WithTimeout(cmd.Context(), timeout)
 			defer cancel()
+			dir, stopped := stoppedRunDir(app.Name)
 			return file.withDatabase(ctx, cmd, app, func(ctx context.Context, cfg platformfile.Config) error {
 				var errs []error
 				for _, t := range cfg.GetStorage().GetTargets() {
 					if t.GetDsn() == "" {
 						return cfg.CheckServers()
 					}
-					err := withTarget(app, t, logger, cmd.OutOrStdout(), func(s targetSession) error { return do(ctx, s) })
+					err := withTarget(app, t, logger, cmd.OutOrStdout(), func(s targetSession) error {
+						s.cfg = cfg
+						if stopped && !file.namesServers() {
+							s.stoppedRun = dir
+						}
+						return do(ctx, s)
+					})
 					errs = append(errs, err)
 					if err != nil && !every {
 						break

@@ -12,10 +12,13 @@ import (
 	"testing"
 	"testing/fstest"
 
+	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/cli"
 	"github.com/rocketcycle/rocketcycle/internal/cli/program"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // In the directory of a stopped embedded run, the db commands start its database temporarily.
@@ -107,6 +110,8 @@ func TestCommandsAgreeOnSchema(t *testing.T) {
 	run(true, "up to date", "db migrate", "db migrate --check", "db draft")
 
 	add("00101_check.sql", "ALTER TABLE player ADD CHECK (id <> '')")
+	run(false, `add check: {name: "player_id_check"`, "db migrate")
+	add("00101_check.sql", "COMMENT ON TABLE player IS 'checked'")
 	run(false, "00101_check.sql", "db migrate --check", "db draft", "status --deep")
 	run(true, "up to date", "db migrate", "db migrate --check")
 
@@ -195,4 +200,57 @@ func TestRunMigratesNothingIfUpdateIsRejected(t *testing.T) {
 	}
 	s.want(t, 3, []string{"nothing was changed"}, "run", "--update", "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0")
 	s.want(t, 0, []string{"applied 00001_applied_offset.sql"}, "db", "migrate")
+}
+
+// The rows that a processor has in memory, and the changes in the log, would undo the conversion.
+func TestMigrationChangesValuesOnlyWhileNothingHasOlderOnes(t *testing.T) {
+	t.Parallel()
+	s, a := newServers(t), clumsyApp()
+	s.want(t, 0, nil, "platform", "update")
+	s.want(t, 0, nil, "db", "migrate")
+	files := fstest.MapFS{"00101_upper.sql": {
+		Data: []byte("-- +goose Up\nALTER TABLE character ALTER fullname TYPE text USING upper(fullname);\n"),
+	}}
+	names, _ := fs.Glob(a.Migrations, "*.sql")
+	for _, name := range names {
+		data, _ := fs.ReadFile(a.Migrations, name)
+		files[name] = &fstest.MapFile{Data: data}
+	}
+	a.Migrations = files
+	migrate := func() error {
+		root := cli.New(a)
+		root.SetArgs([]string{"db", "migrate", "-f", s.file})
+		root.SetOut(io.Discard)
+		root.SetErr(io.Discard)
+		return root.ExecuteContext(t.Context())
+	}
+	wantRefusal := func(want string) {
+		t.Helper()
+		if err := migrate(); err == nil || !strings.Contains(err.Error(), "rewrites table") || !strings.Contains(err.Error(), want) {
+			t.Fatalf("got %v, want a refusal with %q", err, want)
+		}
+	}
+
+	_, stopStorage := s.node(t, node.Roles{Storage: true})
+	n, stop := s.node(t, node.Roles{Edge: true, Processor: true})
+	c := anna(t, connect(t, n))
+	stopStorage()
+	_, err := c.CreateCharacter(t.Context(),
+		&rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "c9", PlayerId: "p1", Fullname: "brock"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	wantRefusal("stop all processors")
+	stop()
+	wantRefusal("acknowledged changes")
+
+	s.node(t, node.Roles{Storage: true})
+	testkit.Eventually(t, "the database has caught up", func() error {
+		err := migrate()
+		if err != nil && !strings.Contains(err.Error(), "acknowledged changes") {
+			t.Fatal(err)
+		}
+		return err
+	})
+	s.want(t, 0, []string{"BROCK"}, "db", "sql", "SELECT fullname FROM character")
 }

@@ -191,9 +191,16 @@ func (b *Backup) CheckRestore(ctx context.Context, target *pg.Target) error {
 	return target.Dumps().CheckRestore(ctx, b.manifest.DumpVersion)
 }
 
-// Restore loads the backup into an empty database, in one transaction.
-func (b *Backup) Restore(ctx context.Context, target *pg.Target) error {
-	return target.Dumps().Restore(ctx, b.path(dumpFile), b.manifest.DumpVersion)
+// Restore loads the backup into an empty database, in one transaction. migrations are those of the program; see
+// pg.MarkRestored.
+func (b *Backup) Restore(ctx context.Context, target *pg.Target, migrations fs.FS) error {
+	if err := target.Dumps().Restore(ctx, b.path(dumpFile), b.manifest.DumpVersion); err != nil {
+		return err
+	}
+	if err := pg.MarkRestored(ctx, target, migrations); err != nil {
+		return fmt.Errorf(`the backup is restored, but "db migrate" may need --restored: %w`, err)
+	}
+	return nil
 }
 
 // MigrationWarning is shown to the operator when a restored database lacks some schema migrations, and the changes

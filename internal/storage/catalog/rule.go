@@ -74,6 +74,20 @@ func Rules(u Use, all []Use) []Rule {
 	return r.rules
 }
 
+// IsConstraint reports whether the rule stands for a constraint, a unique index or a trigger that depends on what the
+// platform writes. The platform's own migrations never create one.
+func (r Rule) IsConstraint(u Use) bool {
+	written := func(columns []string) bool {
+		return len(columns) == 0 || slices.ContainsFunc(columns, func(name string) bool { return name == "" || u.maps(name) })
+	}
+	t := u.Table
+	return len(r.Option.GetSizeLimit()) == 0 &&
+		(slices.ContainsFunc(t.Constraints, func(c Constraint) bool { return c.Name == r.Name && written(c.Columns) }) ||
+			slices.ContainsFunc(t.Indexes, func(x Index) bool { return x.Name == r.Name && x.Unique && written(x.Columns) }) ||
+			slices.ContainsFunc(t.Referrers, func(k Referrer) bool { return k.Name == r.Name }) ||
+			slices.ContainsFunc(t.Triggers, func(g Trigger) bool { return g.Name == r.Name }))
+}
+
 // Check returns an error unless the options of the Concern enforce or accept the rule.
 func (r Rule) Check(u Use, declared *rkcyv1.ConcernOptions) error {
 	switch {

@@ -192,26 +192,49 @@ type Database interface {
 // "Orders". The result for a table that does not exist is nil.
 func Read(ctx context.Context, db Database, names ...string) (tables []*Table, err error) {
 	err = pgx.BeginTxFunc(ctx, db, pgx.TxOptions{AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, setFormats); err != nil {
-			return err
-		}
-		rows, err := tx.Query(ctx, readTables, names)
-		if err != nil {
-			return err
-		}
-		if tables, err = pgx.CollectRows(rows, pgx.RowTo[*Table]); err != nil {
-			return err
-		}
-		for i, t := range tables {
-			if t != nil && t.RowSecurity {
-				if err := tx.QueryRow(ctx, SelectFiltered, names[i]).Scan(&t.Filtered); err != nil {
-					return err
-				}
-			}
-		}
-		return nil
+		tables, err = read(ctx, tx.Conn(), names)
+		return err
 	})
 	return tables, err
+}
+
+// ReadUncommitted is like Read, but sees the changes of the connection's open transaction, if it has one.
+func ReadUncommitted(ctx context.Context, conn *pgx.Conn, names ...string) ([]*Table, error) {
+	if conn.PgConn().TxStatus() == 'I' {
+		return Read(ctx, conn, names...)
+	}
+	// The savepoint keeps the formats from applying to the rest of the transaction.
+	if _, err := conn.Exec(ctx, "SAVEPOINT rkcy_catalog"); err != nil {
+		return nil, err
+	}
+	tables, err := read(ctx, conn, names)
+	if err == nil {
+		_, err = conn.Exec(ctx, "ROLLBACK TO rkcy_catalog; RELEASE rkcy_catalog")
+	}
+	return tables, err
+}
+
+// read implements Read on a connection that is in a transaction.
+func read(ctx context.Context, conn *pgx.Conn, names []string) ([]*Table, error) {
+	if _, err := conn.Exec(ctx, setFormats); err != nil {
+		return nil, err
+	}
+	rows, err := conn.Query(ctx, readTables, names)
+	if err != nil {
+		return nil, err
+	}
+	tables, err := pgx.CollectRows(rows, pgx.RowTo[*Table])
+	if err != nil {
+		return nil, err
+	}
+	for i, t := range tables {
+		if t != nil && t.RowSecurity {
+			if err := conn.QueryRow(ctx, SelectFiltered, names[i]).Scan(&t.Filtered); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return tables, nil
 }
 
 // Column returns the named column, or the zero Column if there is none.

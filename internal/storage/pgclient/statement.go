@@ -118,3 +118,7 @@ func RejectSessionState(script string) error {
 	}
 	return nil
 }
+
+// Outline returns the tokens of s in upper case, each followed by a space. Comments are omitted, and each string or
+// quoted identifier is replaced by "?".
+func (s Statement) Outline() string { return s.outline }

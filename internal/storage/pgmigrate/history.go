@@ -35,6 +35,7 @@ type migrationHistory struct {
 	database.StoreExtender
 	provider *goose.Provider // nil if there are no files
 	files    map[int64]migrationFile
+	review   *review // nil unless the migrations are reviewed
 }
 
 // migrationFile is a migration that a program has.
@@ -113,9 +114,15 @@ func (h *migrationHistory) CreateVersionTable(ctx context.Context, db database.D
 
 // Insert implements database.Store.
 func (h *migrationHistory) Insert(ctx context.Context, db database.DBTxConn, request database.InsertRequest) error {
+	if err := h.review.finish(ctx); err != nil {
+		return err
+	}
 	file := h.files[request.Version]
 	_, err := db.ExecContext(ctx, "INSERT INTO "+h.Tablename()+" (version_id, is_applied, name, checksum) VALUES ($1, true, $2, $3)",
 		request.Version, file.name, Checksum(file.text))
+	if err == nil {
+		h.review.applied(request.Version)
+	}
 	return err
 }
 

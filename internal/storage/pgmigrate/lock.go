@@ -101,6 +101,8 @@ type migrator struct {
 	driver.Connector
 	// limit is the first statement of each transaction; see RetryLocks.
 	limit string
+	// review is nil unless the migrations are reviewed.
+	review *review
 }
 
 func (m *migrator) Connect(ctx context.Context) (driver.Conn, error) {
@@ -119,6 +121,9 @@ type migratorConn struct {
 }
 
 func (c *migratorConn) BeginTx(ctx context.Context, options driver.TxOptions) (driver.Tx, error) {
+	if err := c.migrator.review.begin(ctx, c.Conn.Conn()); err != nil {
+		return nil, err
+	}
 	tx, err := c.Conn.BeginTx(ctx, options)
 	if err != nil {
 		return nil, err
@@ -136,11 +141,23 @@ func (c *migratorConn) ExecContext(ctx context.Context, query string, args []dri
 	idle := c.Conn.Conn().PgConn().TxStatus() == 'I'
 	c.atomic = c.atomic && !idle
 	var result driver.Result
-	var err error
-	if statements := pgclient.SplitStatements(query); idle && len(args) == 0 && len(statements) == 1 {
-		result, err = c.execAlone(ctx, statements[0].Text)
-	} else {
+	run := func() (err error) {
 		result, err = c.Conn.ExecContext(ctx, query, args)
+		return err
+	}
+	if idle {
+		if err := c.migrator.review.begin(ctx, c.Conn.Conn()); err != nil {
+			return nil, err
+		}
+	}
+	var err error
+	switch statements := pgclient.SplitStatements(query); {
+	case len(args) > 0: // a migration has no arguments, so this records one
+		err = run()
+	case idle && len(statements) == 1:
+		result, err = c.execAlone(ctx, statements[0].Text)
+	default:
+		err = c.migrator.review.statement(ctx, c.Conn.Conn(), query, c.atomic, run)
 	}
 	if !c.atomic && isLockFailure(err) {
 		// Drop the SQLSTATE, or RetryLocks would repeat the statements that have committed.
@@ -155,29 +172,38 @@ var concurrentIndex = regexp.MustCompile(`(?i)^CREATE\s+(?:UNIQUE\s+)?INDEX\s+CO
 
 // execAlone runs a statement outside a transaction block.
 func (c *migratorConn) execAlone(ctx context.Context, statement string) (result driver.Result, err error) {
+	conn, review := c.Conn.Conn(), c.migrator.review
+	exec := func(sql string) func() error {
+		return func() (err error) {
+			result, err = c.Conn.ExecContext(ctx, sql, nil)
+			return err
+		}
+	}
 	if names := concurrentIndex.FindStringSubmatch(statement); names != nil {
 		// The build must outwait all older transactions, and delays no reader or writer, so it gets no timeout.
-		if err := dropInvalidIndex(ctx, c.Conn.Conn(), names[1], names[2]); err != nil {
+		if err := dropIndex(ctx, conn, names[1], names[2], false); err != nil {
 			return nil, err
 		}
-		return c.Conn.ExecContext(ctx, statement, nil)
+		if err := exec(statement)(); err != nil {
+			return nil, err
+		}
+		return result, review.concurrentIndex(ctx, conn, names[1], names[2])
 	}
-	err = RetryLocks(ctx, func(limit string) (err error) {
-		result, err = c.Conn.ExecContext(ctx, limit+statement, nil) // one implicit transaction
-		return err
+	err = RetryLocks(ctx, func(limit string) error {
+		return review.statement(ctx, conn, statement, false, exec(limit+statement)) // one transaction
 	})
 	if pgclient.HasCode(err, "25001", "2D000") { // it cannot run in a transaction, like VACUUM or a procedure that commits
-		return c.Conn.ExecContext(ctx, statement, nil)
+		err = review.unreviewable(ctx, statement, exec(statement))
 	}
 	return result, err
 }
 
-// dropInvalidIndex drops an index if a failed concurrent build has left it behind. The next build would otherwise fail
-// or, with IF NOT EXISTS, succeed and leave the index unusable.
-func dropInvalidIndex(ctx context.Context, conn *pgx.Conn, index, table string) error {
+// dropIndex drops an index if it exists, and is valid or not as given. A failed concurrent build leaves an invalid one
+// behind. The next build would fail or, with IF NOT EXISTS, succeed and leave the index unusable.
+func dropIndex(ctx context.Context, conn *pgx.Conn, index, table string, valid bool) error {
 	var name string
 	err := conn.QueryRow(ctx, `SELECT indexrelid::regclass::text FROM pg_index JOIN pg_class c ON c.oid = indexrelid
-WHERE indrelid = to_regclass($2) AND NOT indisvalid AND c.relname = (parse_ident($1))[1]::name`, index, table).Scan(&name)
+WHERE indrelid = to_regclass($2) AND indisvalid = $3 AND c.relname = (parse_ident($1))[1]::name`, index, table, valid).Scan(&name)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return nil
 	}

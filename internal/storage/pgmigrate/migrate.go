@@ -65,6 +65,11 @@ var downSection = regexp.MustCompile(`(?im)^--\s*\+goose\s+down\b`)
 //
 // A migration that cannot get a lock is retried until ctx is done, and logs the sessions that block it.
 func Up(ctx context.Context, dsn string, migrations fs.FS, logger *slog.Logger) (applied []string, err error) {
+	return UpReviewed(ctx, dsn, migrations, logger, nil)
+}
+
+// UpReviewed is like Up, but lets reviewer, unless it is nil, refuse the application's migrations.
+func UpReviewed(ctx context.Context, dsn string, migrations fs.FS, logger *slog.Logger, reviewer Reviewer) (applied []string, err error) {
 	logger = cmp.Or(logger, slog.New(slog.DiscardHandler))
 	err = withHistories(ctx, dsn, migrations, func(pool *pgxpool.Pool, m *migrator, own, app *migrationHistory) error {
 		return withMigrationLock(ctx, pool, func(ctx context.Context, pooled bool) error {
@@ -76,7 +81,17 @@ func Up(ctx context.Context, dsn string, migrations fs.FS, logger *slog.Logger) 
 				return err
 			}
 			return ReportBlockers(ctx, pool, logger, func() (err error) {
-				applied, err = runPending(ctx, m, own.provider, app.provider)
+				if applied, err = runPending(ctx, m, own.provider); err != nil {
+					return err
+				}
+				if reviewer != nil {
+					if m.review, err = newReview(ctx, pool, reviewer, app); err != nil {
+						return err
+					}
+					app.review = m.review
+				}
+				more, err := runPending(ctx, m, app.provider)
+				applied = append(applied, more...)
 				return err
 			})
 		})
@@ -85,30 +100,25 @@ func Up(ctx context.Context, dsn string, migrations fs.FS, logger *slog.Logger) 
 }
 
 // runPending runs the pending migrations, and returns the names of the applied ones, even on error.
-func runPending(ctx context.Context, m *migrator, providers ...*goose.Provider) (applied []string, err error) {
-	for _, p := range providers {
-		if p == nil { // the application has no migrations
-			continue
-		}
-		err := RetryLocks(ctx, func(limit string) error {
-			m.limit = limit
-			results, err := p.Up(ctx)
-			if partial, ok := errors.AsType[*goose.PartialError](err); ok {
-				results = partial.Applied
-				if partial.Failed != nil && partial.Failed.Source != nil {
-					err = fmt.Errorf("migration %s: %w", partial.Failed.Source.Path, partial.Err)
-				}
-			}
-			for _, r := range results {
-				applied = append(applied, r.Source.Path)
-			}
-			return err
-		})
-		if err != nil {
-			return applied, err
-		}
+func runPending(ctx context.Context, m *migrator, p *goose.Provider) (applied []string, err error) {
+	if p == nil { // the application has no migrations
+		return nil, nil
 	}
-	return applied, nil
+	err = RetryLocks(ctx, func(limit string) error {
+		m.limit = limit
+		results, err := p.Up(ctx)
+		if partial, ok := errors.AsType[*goose.PartialError](err); ok {
+			results = partial.Applied
+			if partial.Failed != nil && partial.Failed.Source != nil {
+				err = fmt.Errorf("migration %s: %w", partial.Failed.Source.Path, partial.Err)
+			}
+		}
+		for _, r := range results {
+			applied = append(applied, r.Source.Path)
+		}
+		return err
+	})
+	return applied, err
 }
 
 // checkPending returns an error if a pending migration contains a line that Draft marked for manual

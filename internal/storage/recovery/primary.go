@@ -186,7 +186,7 @@ func (p *Plan) preparePrimary(ctx context.Context) error {
 	target := p.database()
 	if p.Restores {
 		p.cfg.Progress("running pg_restore")
-		if err := p.cfg.Backup.Restore(ctx, target); err != nil {
+		if err := p.cfg.Backup.Restore(ctx, target, p.cfg.Migrations); err != nil {
 			return err
 		}
 		at, err := p.primaryPosition(ctx)
