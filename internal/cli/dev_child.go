@@ -102,7 +102,7 @@ func (t targetSession) draftMissing(ctx context.Context, app node.Application, d
 	if err := pg.CheckStored(ctx, t.Target); errors.Is(err, pg.ErrMisread) { // a refused change must leave no draft behind
 		return err
 	}
-	if _, err := pgmigrate.Up(ctx, t.dsn, app.Migrations, t.logger); err != nil {
+	if _, err := t.up(ctx, app); err != nil {
 		return err
 	}
 	if err := pgmigrate.CheckDraftable(ctx, t.dsn, app.Migrations); err != nil {

@@ -270,20 +270,25 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 		app.Frontend = devFrontend(f.dev.page, f.dataDir)
 	}
 	if f.embedded || f.update {
-		if err := prepare(ctx, app, cfg, logger, f.dev.migrations, out); err != nil {
-			dataDiffers := errors.Is(err, pgmigrate.ErrDiverged) || errors.Is(err, pg.ErrMisread)
-			if dataDiffers && f.embedded && datadir.OwnsDatabase(f.dataDir) {
-				err = fmt.Errorf("%w\nTo reset the development data instead, stop this command and delete %s", err, f.dataDir)
-			}
-			return interrupted(ctx, err)
-		}
+		err = prepare(ctx, app, cfg, logger, f.dev.migrations, out)
 	}
-	if f.dev.migrations != "" {
-		lock, err := takeOver(ctx, f.dataDir, out)
-		if err != nil {
-			return interrupted(ctx, err)
+	// Under "rkcy dev", the previous program runs until this one is prepared, unless it is in the way of a migration.
+	if mustStop := errors.Is(err, pg.ErrChangesRows); f.dev.migrations != "" && (err == nil || mustStop) {
+		lock, failed := takeOver(ctx, f.dataDir, out)
+		if failed != nil {
+			return interrupted(ctx, failed)
 		}
 		defer func() { _ = lock.Close() }()
+		if mustStop {
+			err = prepare(ctx, app, cfg, logger, f.dev.migrations, out)
+		}
+	}
+	if err != nil {
+		dataDiffers := errors.Is(err, pgmigrate.ErrDiverged) || errors.Is(err, pg.ErrMisread)
+		if dataDiffers && f.embedded && datadir.OwnsDatabase(f.dataDir) {
+			err = fmt.Errorf("%w\nTo reset the development data instead, stop this command and delete %s", err, f.dataDir)
+		}
+		return interrupted(ctx, err)
 	}
 	s := serveConfig{
 		app: app, cfg: cfg, flags: f, out: out, serversPath: note, role: strings.Join(f.roles.names, ","),
