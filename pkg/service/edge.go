@@ -20,8 +20,9 @@ type Host struct {
 	Logger *slog.Logger
 	// Now returns the platform's time, which a test can replace.
 	Now func() time.Time
-	// DevelopmentDir is empty in production. Under "run --embedded" or --dev-key, and in package platformtest, it is a
-	// directory for files that production would be given, such as keys. All edges share it, and git ignores it.
+	// DevelopmentDir is empty in production. In development mode, which authentication rules out, and in package
+	// platformtest, it is a directory for files that production would be given, such as keys. All edges share it, and
+	// git ignores it.
 	DevelopmentDir string
 }
 
