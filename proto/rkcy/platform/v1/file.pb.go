@@ -808,7 +808,8 @@ func (x *Storage) GetFlowControl() bool {
 type Target struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
-	// PostgreSQL connection string, such as postgres://user:password@host:port/database.
+	// PostgreSQL connection string, such as postgres://user:password@host:port/database. Unless the host is
+	// loopback, it must set `sslmode`.
 	Dsn *string `protobuf:"bytes,3,opt,name=dsn" json:"dsn,omitempty"`
 	// Exactly one target is the primary. Processors read from it on a cache miss.
 	Role          *string `protobuf:"bytes,4,opt,name=role,def=primary" json:"role,omitempty"`
@@ -1237,8 +1238,7 @@ type Issuer struct {
 	// Dotted path of the claim that contains the role. It defaults to `role` if `roles` is set. A token without a
 	// role identifies an end user. If you omit both settings, every token identifies an end user.
 	RoleClaim *string `protobuf:"bytes,5,opt,name=role_claim,json=roleClaim" json:"role_claim,omitempty"`
-	// Maps values of the role claim to roles. Other values grant no role. Without this map, the claim must contain
-	// the name of a role.
+	// Maps values of the role claim to roles. Other values grant no role. `role_claim` requires it.
 	Roles map[string]string `protobuf:"bytes,6,rep,name=roles" json:"roles,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The claim that contains the tenant. All callers of a tenant share its limits in `edge.callers`.
 	TenantClaim   *string `protobuf:"bytes,7,opt,name=tenant_claim,json=tenantClaim" json:"tenant_claim,omitempty"`
@@ -1408,6 +1408,7 @@ type Schedule struct {
 	TimeField *string `protobuf:"bytes,6,opt,name=time_field,json=timeField" json:"time_field,omitempty"`
 	// What to do about runs that were missed because no edge was running, or because the previous run had not ended.
 	// `once` makes up for the latest, `all` makes up for each, and `skip` drops runs that are over a minute late.
+	// A new schedule must set it. For one that is published without it, `once` applies.
 	Missed        *string `protobuf:"bytes,7,opt,name=missed,def=once" json:"missed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
