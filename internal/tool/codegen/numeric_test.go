@@ -32,7 +32,7 @@ func TestNumericRefusesNewNaN(t *testing.T) {
 	nan, finite := &existing.Price{Id: "p", Amount: "NaN"}, &existing.Price{Id: "p", Amount: "1.50"}
 	concerntest.Run(t, prices, existing.PriceCreate(nan)).Rejected(errcode.InvalidArgument, "finite").About("amount")
 	concerntest.Run(t, prices.Given(finite), existing.PriceUpdate(nan, "amount")).Rejected(errcode.InvalidArgument, "finite")
-	concerntest.Run(t, prices.Given(nan), existing.PriceUpdate(nan)).Becomes(nan) // a stored one may stay
+	concerntest.Run(t, prices.Given(nan), existing.PriceUpdate(nan, "*")).Becomes(nan) // a stored one may stay
 }
 
 func TestStoredNaNCanBeRepaired(t *testing.T) {
