@@ -38,10 +38,11 @@ type SecondaryIndex struct {
 
 // IndexField is a field, or a part of a composite key, that an index uses.
 type IndexField struct {
-	// Name is the name of the field or, for a part of a key, of its column.
+	// Name is the name of the field, its dotted path if it is nested or, for a part of a key, the name of its column.
 	Name string
-	// Field is the field that holds the value.
-	Field protoreflect.FieldDescriptor
+	// Field is the field that holds the value. If it is nested, Parents lists the message fields that lead to it.
+	Field   protoreflect.FieldDescriptor
+	Parents []protoreflect.FieldDescriptor
 	// Column is the field's column. Its name and type are always set.
 	Column *rkcyv1.Column
 	// Part is the position in the key, and Parts is the number of the field's columns.
@@ -59,10 +60,12 @@ func NewSecondaryIndex(desc protoreflect.MessageDescriptor, i int) (*SecondaryIn
 	option, x := optionsOf(desc).GetIndex()[i], &SecondaryIndex{}
 	fields := indexFields(desc)
 	used := func(f IndexField) bool {
-		return slices.ContainsFunc(slices.Concat(x.By, x.order), func(o IndexField) bool { return o.Field == f.Field && o.Part == f.Part })
+		return slices.ContainsFunc(slices.Concat(x.By, x.order), func(o IndexField) bool {
+			return o.Field == f.Field && o.Part == f.Part && slices.Equal(o.Parents, f.Parents)
+		})
 	}
 	add := func(to *[]IndexField, name string, descending bool) error {
-		found, err := findIndexFields(fields, name)
+		found, err := findIndexFields(desc, fields, name)
 		for _, f := range found {
 			f.descending = descending
 			if !used(f) {
@@ -154,12 +157,40 @@ func indexFields(desc protoreflect.MessageDescriptor) (out []IndexField) {
 	return out
 }
 
-// findIndexFields resolves the name of a column or, failing that, of a field. The name of a composite key stands
-// for its parts.
-func findIndexFields(fields []IndexField, name string) ([]IndexField, error) {
+// nestedIndexField resolves a dotted path. The value is NULL if a message around it is not set, as in a list.
+func nestedIndexField(desc protoreflect.MessageDescriptor, name string) (IndexField, error) {
+	p, err := PathOf(desc, name)
+	if err != nil {
+		return IndexField{}, err
+	}
+	f := IndexField{Name: p.Name, Field: p.Field, Column: &rkcyv1.Column{Name: p.Name, Type: Type(p.Field)}, Parts: 1, Nullable: true}
+	f.domain = domainOf(p.Field, f.Column)
+	in, names := desc, strings.Split(p.Name, ".")
+	for _, name := range names[:len(names)-1] {
+		parent := in.Fields().ByName(protoreflect.Name(name))
+		f.Parents, in = append(f.Parents, parent), parent.Message()
+		// Inputs names only top-level fields, so the order of a list could reveal what the inner instance's rule hides.
+		if optionsOf(in).GetVisibility() != nil {
+			return f, fmt.Errorf("%s is within a %s, which has a visibility rule of its own; copy the value to another field",
+				p.Name, in.Name())
+		}
+	}
+	return f, nil
+}
+
+// findIndexFields resolves the name of a column or, failing that, of a field, which may be nested. The name of a composite
+// key stands for its parts.
+func findIndexFields(desc protoreflect.MessageDescriptor, fields []IndexField, name string) ([]IndexField, error) {
 	found := slices.DeleteFunc(slices.Clone(fields), func(f IndexField) bool { return f.Column.GetName() != name })
 	if len(found) == 0 {
 		found = slices.DeleteFunc(slices.Clone(fields), func(f IndexField) bool { return string(f.Field.Name()) != name })
+	}
+	if len(found) == 0 && strings.Contains(name, ".") {
+		f, err := nestedIndexField(desc, name)
+		if err != nil {
+			return nil, err
+		}
+		found = []IndexField{f}
 	}
 	if len(found) == 0 {
 		var names []string
@@ -170,11 +201,12 @@ func findIndexFields(fields []IndexField, name string) ([]IndexField, error) {
 	}
 	var errs []error
 	for _, f := range found {
+		path := append(slices.Clone(f.Parents), f.Field)
 		switch {
-		case sensitive.Field(f.Field):
+		case slices.ContainsFunc(path, sensitive.Field):
 			errs = append(errs, fmt.Errorf("%s is sensitive, but indexed values appear in logs and tools, "+
 				"and cannot be redacted; index another field", f.Name))
-		case fieldOptions(f.Field).GetTransient():
+		case slices.ContainsFunc(path, func(fd protoreflect.FieldDescriptor) bool { return fieldOptions(fd).GetTransient() }):
 			errs = append(errs, fmt.Errorf("%s is transient, so its entry could never be removed; remove the \"transient\" option", f.Name))
 		case f.domain == "":
 			errs = append(errs, fmt.Errorf("%s cannot be indexed; use a single scalar, enum, decimal or timestamp", f.Name))
@@ -192,7 +224,11 @@ func (x *SecondaryIndex) Layout() string {
 		if i >= len(x.By) {
 			role = fmt.Sprintf("order(desc=%t, null=%t, labels=%q)", f.descending, f.Nullable, f.Column.GetLabels())
 		}
-		fmt.Fprintf(&b, "%s %d.%d %s; ", role, f.Field.Number(), f.Part, f.domain)
+		parents := ""
+		for _, fd := range f.Parents {
+			parents += fmt.Sprint(fd.Number(), "/")
+		}
+		fmt.Fprintf(&b, "%s %s%d.%d %s; ", role, parents, f.Field.Number(), f.Part, f.domain)
 	}
 	if x.where != nil {
 		b.WriteString("where " + x.whereText)
@@ -305,6 +341,9 @@ func (x *SecondaryIndex) Inputs(key string) (inputs []struct{ Field, Value strin
 		if f.Parts > 1 {
 			name += "." + f.Name
 		}
+		if len(f.Parents) > 0 { // the list's instances share only a part of that field
+			name, value = string(f.Parents[0].Name()), ""
+		}
 		inputs = append(inputs, struct{ Field, Value string }{name, value})
 	}
 	for _, fd := range x.whereFields {
@@ -326,11 +365,28 @@ func readFields(buffer []any, r protoreflect.Message, fields []IndexField) []any
 			if key != nil {
 				values[i] = f.canonical(key[f.Part])
 			}
+		case len(f.Parents) > 0:
+			values[i] = f.readNested(r)
 		case !f.Nullable || r.Has(f.Field):
 			values[i] = f.canonical(r.Get(f.Field).Interface())
 		}
 	}
 	return values
+}
+
+// readNested returns the canonical value of a nested field. A field without presence is zero, not NULL, if the messages
+// around it are set.
+func (f IndexField) readNested(r protoreflect.Message) any {
+	for _, fd := range f.Parents {
+		if !r.Has(fd) {
+			return nil
+		}
+		r = r.Get(fd).Message()
+	}
+	if f.Field.HasPresence() && !r.Has(f.Field) {
+		return nil
+	}
+	return f.canonical(r.Get(f.Field).Interface())
 }
 
 // listKey joins canonical values into a valid key. The markers that begin with % cannot collide with text, in which

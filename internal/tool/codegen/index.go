@@ -210,9 +210,13 @@ func (p *goPrinter) lookupMethods() {
 
 // parameterType returns the Go type of the parameter for an indexed field.
 func (p *goPrinter) parameterType(f pgtype.IndexField, nullable bool) string {
-	field := p.concernModel.message.Fields[f.Field.Index()]
+	in := p.concernModel.message
+	for _, parent := range f.Parents {
+		in = in.Fields[parent.Index()].Message
+	}
+	field := in.Fields[f.Field.Index()]
 	typ := scalarType(p.GeneratedFile, field)
-	if parts := p.keyParts(); field == p.key && parts != nil {
+	if parts := p.keyParts(); field == p.key && len(f.Parents) == 0 && parts != nil {
 		return parts[f.Part].typ
 	}
 	if nullable && field.Message == nil && f.Field.Kind() != protoreflect.BytesKind {
