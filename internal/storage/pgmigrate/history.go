@@ -206,7 +206,8 @@ func checkNoneLacking(lacking []appliedMigration) error {
 		return nil
 	}
 	return txn.Errorf(errcode.FailedPrecondition,
-		"%w: the database has applied %s, which this program lacks. Restore what is missing, perhaps from another branch. %s",
+		"%w: the database has applied %s, which this program lacks. If the project has that file, rebuild the program. "+
+			"Restore what is missing otherwise, perhaps from another branch. %s",
 		ErrDiverged, appliedNames(lacking), squashRule)
 }
 

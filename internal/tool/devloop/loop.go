@@ -180,17 +180,30 @@ func (d *devLoop) update(ctx context.Context, now sources) error {
 	}
 	next := d.start(ctx, "app", flags...)
 	err := next.Await(ctx, next.Prepared())
-	// The program reads its drafts from the directory, so they need no build either.
-	maps.Copy(d.seen, d.scan().only(func(path string) bool {
+	// The program reads its drafts from the directory, so they need no restart.
+	drafts := d.scan().only(func(path string) bool {
 		_, known := d.seen[path]
 		return !known && strings.Contains(filepath.Base(path), "_"+child.DraftName) && filepath.Ext(path) == ".sql"
-	}))
+	})
+	maps.Copy(d.seen, drafts)
 	if err != nil {
 		return err
+	}
+	if len(drafts) > 0 {
+		d.embedDrafts(ctx, now)
 	}
 	d.app.Halt()
 	d.app = next
 	return nil
+}
+
+// embedDrafts builds the program again. Its other commands, and a copy that is deployed, have only the embedded migrations.
+func (d *devLoop) embedDrafts(ctx context.Context, beforeSteps sources) {
+	running := d.seen
+	if err := d.build(ctx, beforeSteps); err != nil && ctx.Err() == nil {
+		d.printf("%v; %s lacks the new migration", err, d.output)
+	}
+	d.seen = running // a file that was saved meanwhile must still cause a restart
 }
 
 // generate runs the steps whose files have changed.
@@ -285,14 +298,9 @@ func (d *devLoop) stepReads(path string) bool {
 	return filepath.IsLocal(path) && slices.ContainsFunc(d.steps, func(s Step) bool { return s.Reads(path) })
 }
 
-// needsBuild reports whether anything has changed since the last build, other than migrations that are newer than it.
-// The program that runs here reads those from the directory. Its other commands use the embedded copies: they accept a
-// database with further migrations, as after a rollback, but not one that has applied another text than theirs.
+// needsBuild reports whether anything has changed since the last build.
 func (d *devLoop) needsBuild() bool {
-	now := d.scan().only(func(path string) bool {
-		_, embedded := d.built[path]
-		return embedded || filepath.Dir(path) != filepath.Clean(d.migrations) || filepath.Ext(path) != ".sql"
-	})
+	now := d.scan()
 	now.add(d.output, anyFile)
 	return d.built == nil || !maps.Equal(now, d.built)
 }

@@ -5,11 +5,15 @@ import (
 	"errors"
 	"maps"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/spf13/cobra"
+
+	"github.com/rocketcycle/rocketcycle/internal/cli/child"
 )
 
 func TestDevWatchesWhatTheBuildReads(t *testing.T) {
@@ -87,9 +91,9 @@ func TestDevRepeatsFailedStepWithoutChange(t *testing.T) {
 	}
 }
 
-func TestDevSkipsBuildOnlyForNewMigrations(t *testing.T) {
+func TestDevBuildsAfterEachChange(t *testing.T) {
 	for file, want := range map[string]bool{
-		"db/00002_new.sql": false, "db/00001_embedded.sql": true, "db/embed.go": true, "main.go": true, "build/app": true,
+		"notes.txt": false, "db/00002_new.sql": true, "db/00001_embedded.sql": true, "db/embed.go": true, "main.go": true, "build/app": true,
 	} {
 		t.Chdir(t.TempDir())
 		write := func(name, text string) {
@@ -115,5 +119,50 @@ func TestDevKeepsDebugInformationOnRequest(t *testing.T) {
 		if got := len(linkFlags(goFlags)) == 0; got != want {
 			t.Errorf("GOFLAGS=%s keeps it: %v, want %v", goFlags, got, want)
 		}
+	}
+}
+
+// draftingProgram stands for an application. It drafts a migration when it runs, and otherwise prints those that it has.
+const draftingProgram = `package main
+
+import ("embed"; "fmt"; "io"; "io/fs"; "os"; "slices")
+
+//go:embed db/*.sql
+var files embed.FS
+
+func main() {
+	switch {
+	case len(os.Args) == 1:
+		fmt.Println(fs.Glob(files, "db/*"))
+		return
+	case slices.Contains(os.Args, "--dev-migrations"):
+		os.WriteFile("db/00002_` + child.DraftName + `.sql", nil, 0o600)
+		fmt.Println("` + child.PreparedLine + `")
+	}
+	fmt.Println("ready kafka=none")
+	io.Copy(io.Discard, os.Stdin)
+}
+`
+
+func TestDevEmbedsTheMigrationThatItHasDrafted(t *testing.T) {
+	t.Chdir(t.TempDir())
+	for name, text := range map[string]string{"go.mod": "module app\ngo 1.26\n", "main.go": draftingProgram, "db/00001_first.sql": ""} {
+		if err := errors.Join(os.MkdirAll(filepath.Dir(name), 0o700), os.WriteFile(name, []byte(text), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	d := &devLoop{cmd: &cobra.Command{}, output: "build/app", migrations: "db", outputs: child.NewOutputs(t.Output(), t.Output(), "text")}
+	defer func() {
+		d.app.Halt()
+		d.servers.Halt()
+	}()
+	if err := d.update(t.Context(), d.scan()); err != nil {
+		t.Fatal(err)
+	}
+	if out, err := exec.Command("build/app").Output(); err != nil || !strings.Contains(string(out), "00002_") {
+		t.Errorf("the program has the migrations %s (%v), want the draft too", out, err)
+	}
+	if !maps.Equal(d.seen, d.scan()) {
+		t.Error("the draft would cause a restart")
 	}
 }
