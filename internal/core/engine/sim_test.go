@@ -728,8 +728,9 @@ func describeRecord(r logrecord.Record) string {
 			return at + " outcome records"
 		}
 		if p := c.GetPending(); p != nil {
-			return fmt.Sprintf("%s pending %v, visit %d, ended %v",
-				at, txn.ID(p.GetTxnId()), p.GetNext().GetVisit().GetVisit(), p.GetNext() == nil)
+			id, _ := txnstate.IDFromBytes(p.GetTxnId()) // the cancellation of a stored call has none
+			return fmt.Sprintf("%s pending %v %q %q, visit %d, ended %v",
+				at, id, p.GetKey(), p.GetName(), p.GetNext().GetVisit().GetVisit(), p.GetNext() == nil)
 		}
 		return fmt.Sprintf("%s change of %s version %d by %v attempt %d visit %d",
 			at, c.GetKey(), c.GetAfter().GetVersion(), txn.ID(c.GetTxnId()), c.GetAttempt(), c.GetVisit())
