@@ -39,20 +39,17 @@ func (l *loader) requestListing(p *partition, key string) {
 		return
 	}
 	f := &fetch{instanceRef: instanceRef{p, key}, listing: true}
-	p.timers.BeginListing(key, p.lacksInherited())
+	p.timers.BeginListing(key, p.instances.Applied())
 	p.instances.Retain(key) // this also keeps the listing; see dropListings
 	p.loads.listings[key] = f
 	l.fetches++
 	l.queues.add(p.concern.Name(), f)
 }
 
-// lacksInherited reports whether the database may still have calls that an earlier owner of p has ended.
-func (p *partition) lacksInherited() bool { return p.instances.Applied() < p.calls.inherited }
-
 // dropListings drops the listings that no transaction is about to use, and those that a new query would improve.
 func (p *partition) dropListings() {
 	p.timers.DropListings(func(key string, l *timers.Listing) bool {
-		if l.Complete && (l.Err != nil || l.Lagging && !p.lacksInherited()) {
+		if l.Complete && (l.Err != nil || l.Lagging && !p.timers.Lags(p.instances.Applied())) {
 			return true
 		}
 		return !p.instances.IsRetained(key) && !p.locks.Held(key)

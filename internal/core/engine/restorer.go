@@ -198,7 +198,7 @@ func (r *Restorer) finish(e *Engine, next int64) {
 	p := r.p
 	p.next, p.offset = next, next-1
 	p.calls.barrier, p.calls.nextBarrier = p.changes, p.changes // see storedCalls.barrier
-	p.calls.inherited = p.changes
+	p.timers.Inherit(p.changes)
 	r.state.Finish()
 	e.add(p)
 	var visits []*rkcyv1.SuspendedVisit

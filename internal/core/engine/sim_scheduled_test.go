@@ -89,7 +89,7 @@ func (s *sim) runScheduled() {
 // invent returns the call of a transaction, whose request has a key and a token.
 func (w *simScheduled) invent(x *simTxn) txn.Step {
 	in := item{key: w.sim.key(w.sim.rng.IntN(w.sim.edge.keys)), group: x.id.String()}
-	if scopeOf(in.key) == "alpha" && draw(in.group, "drop", 6) == 0 {
+	if scopeOf(in.key) == "alpha" && draw(in.group, "drop", 5) == 0 {
 		x.saga, w.drops[x.id] = true, true
 		return txn.Invoke[*list](txn.Function{Name: dropName, Saga: true}, in.list()).Step
 	}
@@ -158,7 +158,7 @@ func scheduleToken(tx txn.Tx, key, token string) {
 
 func planCall(tx txn.Tx, in *list) (*list, error) {
 	key, token := itemOf(in).key, itemOf(in).group
-	if scopeOf(key) == "alpha" && draw(token, "delete", 4) == 0 { // the call must not reach the new item
+	if scopeOf(key) == "alpha" && draw(token, "delete", 3) == 0 { // the call must not reach the new item
 		txn.Call(tx, itemStep("alpha", txn.CommandDelete, item{key: key}))
 		return txn.Call(tx, itemStep("alpha", txn.CommandCreate, item{key: key})).Get()
 	}

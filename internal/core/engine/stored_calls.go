@@ -51,8 +51,6 @@ type storedCalls struct {
 	// inherited change, because a new owner does not know which calls those have ended. It then follows the loads at a
 	// distance, so that a flood of due calls cannot leave the database far behind, and get the requests' writes refused.
 	barrier, nextBarrier uint64
-	// inherited is the sequence number of the last change of an earlier owner.
-	inherited uint64
 	// loaded counts the calls that were loaded since nextBarrier was set.
 	loaded int
 

@@ -21,9 +21,15 @@ type Listing struct {
 	calls map[string]*txnstate.NamedCall
 }
 
-// BeginListing replaces the listing of an instance with an empty one. It must precede the query.
-func (q *Queue) BeginListing(key string, lagging bool) {
-	q.stored.listings[key] = &Listing{Lagging: lagging, calls: map[string]*txnstate.NamedCall{}}
+// Inherit records the sequence number of the last change of the partition's earlier owners.
+func (q *Queue) Inherit(number uint64) { q.stored.inherited = number }
+
+// Lags reports whether a database with the changes up to applied may still have calls that an earlier owner has ended.
+func (q *Queue) Lags(applied uint64) bool { return applied < q.stored.inherited }
+
+// BeginListing replaces the listing of an instance with an empty one. It must precede the query. applied is as in Lags.
+func (q *Queue) BeginListing(key string, applied uint64) {
+	q.stored.listings[key] = &Listing{Lagging: q.Lags(applied), calls: map[string]*txnstate.NamedCall{}}
 }
 
 // Listing returns the listing of an instance, or nil.
@@ -35,7 +41,10 @@ func (q *Queue) CompleteListing(key string, rows []txnstate.NamedCall, err error
 	l.Complete, l.Err = true, err
 	for _, row := range rows {
 		_, changed := l.calls[row.Name]
-		if !changed && !q.Supersedes(txnstate.StoredCall{Key: key, Name: row.Name}) {
+		// An inherited change does not outdate a row, as it does for Supersedes. The earlier owner may have known that the
+		// database has it, and have evicted the holder.
+		changed = changed || q.stored.unflushed[callName{key, row.Name}] > q.stored.inherited
+		if !changed && q.Holder(key, row.Name) == nil {
 			l.calls[row.Name] = &row
 		}
 	}

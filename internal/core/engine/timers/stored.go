@@ -37,6 +37,8 @@ type stored struct {
 	filterEnd txnstate.CallOrder
 	// blocked is the set of due holders that a stored call of their instance may precede.
 	blocked map[*Timer]struct{}
+	// inherited is the sequence number of the last change of an earlier owner.
+	inherited uint64
 	// listings has the listings by instance key.
 	listings map[string]*Listing
 }
@@ -167,7 +169,9 @@ func (q *Queue) Flushed(applied uint64) {
 			continue
 		}
 		delete(s.unflushed, c.callName)
-		s.outdate(c.callName) // the query of a listing may have begun before the change
+		if c.number > s.inherited { // the query of a listing may have begun before the change; see CompleteListing
+			s.outdate(c.callName)
+		}
 		if t := q.holders.byName[c.callName]; t != nil {
 			s.unflushedBytes -= t.bytes
 			s.unpin(t)
