@@ -144,9 +144,6 @@ func (k *keyCoordinator) check(p *partition, v *rkcyv1.Visit, overBudget *txn.Er
 		k.respondError(p, v, txnstate.ErrNothingToRepeat())
 	case isFree:
 		return k.begin(p, v, digest)
-	case want.GetCloses() && txnstate.IsKeyClosed(rec.GetOutcome()):
-		// No write can have this key any more, whatever its fingerprint, and that is all that the lookup asks for.
-		k.respondError(p, v, txnstate.ErrKeyClosed())
 	case overBudget != nil:
 		k.reject(p, v, overBudget)
 	default:
@@ -234,7 +231,8 @@ func isAwaited(v *rkcyv1.Visit) bool {
 func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.IdempotencyRecord) {
 	t := v.GetTxn()
 	want := t.GetIdempotency()
-	matchesAny := want.GetRepeatOnly() && len(want.GetFingerprint()) == 0
+	// The outcome of a closed key is true of every request.
+	matchesAny := want.GetRepeatOnly() && len(want.GetFingerprint()) == 0 || txnstate.IsKeyClosed(rec.GetOutcome())
 	switch {
 	case !matchesAny && !bytes.Equal(rec.GetFingerprint(), want.GetFingerprint()):
 		// The stored response would answer a question that this caller has not asked.

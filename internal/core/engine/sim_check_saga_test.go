@@ -41,7 +41,7 @@ func (ch *simChecker) checkKeys() (errs []error) {
 			first[x.key] = x
 		case err == nil:
 			of := ch.sim.edge.txns[original]
-			if of.key != x.key || of.print != x.print || of == x {
+			if of.key != x.key || of.print != x.print && !isClosing(x) || of == x {
 				report("%v (key %s %s) got the response of %v (key %s %s)", x.id, x.key, x.print, of.id, of.key, of.print)
 			}
 			if len(x.parts) > 0 {

@@ -100,6 +100,13 @@ func (r *Request) RepeatNothing() {
 	r.repeatsNothing = true
 }
 
+// RepeatsNothing reports whether RepeatNothing has been called.
+func (r *Request) RepeatsNothing() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.repeatsNothing
+}
+
 // MayRepeat reports whether Repeat would succeed now.
 func (r *Request) MayRepeat(final bool) bool {
 	r.mu.Lock()

@@ -70,14 +70,15 @@ func (c *Client) awaitKeyed(ctx context.Context, keyed *txnctx.Request, b *block
 }
 
 // lookUp runs s, which is Lookup or CloseKey. It ends the request if its key has a record, and waits for a write that is
-// running, unless that can take long. A closed key ends only a request that is about to write.
+// running, unless that can take long. A closed key ends only a request that is about to write, or repeats nothing.
 func (c *Client) lookUp(ctx context.Context, keyed *txnctx.Request, s txn.Step, beforeWrite bool) error {
 	ctx = context.WithValue(ctx, submittedKey{}, nil) // a client that asks for the ids of its transactions must not get this one
 	for {
 		b := newBlockedCall()
 		_, err := c.await(ctx, b, s, waitMode{keyed: keyed})
 		r := b.received()
-		if !beforeWrite && txnstate.IsKeyClosed(r) { // by this attempt, or by an earlier one that has not written either
+		// If an earlier attempt has closed the key, it has not written either, so this one may give its own answer.
+		if txnstate.IsKeyClosed(r) && (!isRepeat(r) || !beforeWrite && !keyed.RepeatsNothing()) {
 			keyed.MarkChecked()
 			return nil
 		}

@@ -22,6 +22,11 @@ import (
 // It returns the edge, and a function that sends the same request with that header.
 func startSale(t *testing.T, r txn.Runner) (_ *edgetest.Edge, buy func(answer string) string) {
 	t.Helper()
+	return startRoute(t, r, service.Route{Pattern: "POST /buy"})
+}
+
+func startRoute(t *testing.T, r txn.Runner, route service.Route) (_ *edgetest.Edge, buy func(answer string) string) {
+	t.Helper()
 	answers := map[string]error{
 		"closed":      txn.Errorf(errcode.FailedPrecondition, "the sale is closed"),
 		"denied":      txn.Errorf(errcode.PermissionDenied, "members only"),
@@ -31,7 +36,7 @@ func startSale(t *testing.T, r txn.Runner) (_ *edgetest.Edge, buy func(answer st
 		"expired":     txn.Errorf(errcode.Unauthenticated, "sign in again"),
 		"bug":         errors.New("a bug"),
 	}
-	handler := func(runner txn.Runner) http.Handler {
+	route.Handler = func(runner txn.Runner) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			answer := r.Header.Get("X-Answer")
 			err := answers[answer]
@@ -45,7 +50,7 @@ func startSale(t *testing.T, r txn.Runner) (_ *edgetest.Edge, buy func(answer st
 			}
 		})
 	}
-	e := edgetest.Start(t, edgetest.Config{Runner: r, Services: withRoutes(service.Route{Pattern: "POST /buy", Handler: handler})})
+	e := edgetest.Start(t, edgetest.Config{Runner: r, Services: withRoutes(route)})
 	return e, func(answer string) string {
 		got, _ := send(t, http.MethodPost, e.URL()+"/buy", "", "Idempotency-Key", "order-1", "X-Answer", answer)
 		return got
@@ -106,6 +111,20 @@ func TestOnlyFinalAnswersCloseKey(t *testing.T) {
 				t.Errorf("the write got %s, want the key closed: %t", got, closes)
 			}
 		})
+	}
+}
+
+// A login might write only to count a wrong password. With a closed key, that write fails, so a guess would be free.
+func TestClosedKeyEndsEveryRequestWithPassword(t *testing.T) {
+	_, login := startRoute(t, newPlayers(t), service.Route{Pattern: "POST /buy", Password: true})
+	if got := login("closed"); !strings.Contains(got, "the sale is closed") {
+		t.Fatalf("the first attempt got %s", got)
+	}
+	wrong := login("")
+	for _, answer := range []string{"200", "denied", "unavailable"} {
+		if got := login(answer); got != wrong || !strings.Contains(got, "already been answered") {
+			t.Errorf("without a write, got %s; with one, %s", got, wrong)
+		}
 	}
 }
 

@@ -33,6 +33,10 @@ func checkKey(ctx context.Context, err error, panicked bool) error {
 	var failure error
 	// A retry need not get as far as its write: it may be refused, or find that the first attempt has done the work.
 	if o.lookups != nil && !keyed.Checked() && !passesOnShedding {
+		// A closed key must end every guess alike. Otherwise the wrong ones would fail to be counted, and the right one pass.
+		if o.hasPassword {
+			keyed.RepeatNothing()
+		}
 		lookup := txnsubmit.Lookup()
 		// An earlier attempt may still be in transit, and must not contradict a final answer.
 		if !panicked && isFinalAnswer(RouteCallOf(ctx), err) {
