@@ -21,7 +21,6 @@ import (
 	pb "github.com/rocketcycle/rocketcycle/pkg/accounts/internal/proto/rkcy/accounts/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 const (
@@ -203,7 +202,7 @@ func (s *server) providerError(ctx context.Context, p *provider, err error) erro
 	if errors.Is(err, errBadGrant) {
 		return errProviderRefused()
 	}
-	return txn.Errorf(errcode.Unavailable, "%s cannot be reached; try again later", p.Title).With(errdetail.Public, "true")
+	return txn.Errorf(errcode.Unavailable, "the provider %s cannot be reached", p.Name)
 }
 
 func errProviderRefused() error {

@@ -159,7 +159,8 @@ func (f fixture) signUpByEmail(t *testing.T, address string) reply {
 func (f fixture) signUpUnconfirmed(t *testing.T, address string) reply {
 	t.Helper()
 	login := f.signUp(t, "temporary")
-	if _, err := txn.Do(t.Context(), f, pb.UserAccountUpdate(&pb.UserAccount{Id: login.key(), Email: address}, "email", "name")); err != nil {
+	edit := pb.UserAccountUpdate(&pb.UserAccount{Id: login.key(), Email: address}, "email", "name")
+	if _, err := txn.Do(t.Context(), f, edit); err != nil {
 		t.Fatal(err)
 	}
 	return login

@@ -79,6 +79,19 @@ func (s *providerSite) token(t *testing.T, address string, kind accounts.MailKin
 	return token
 }
 
+// staff sends a request as an admin.
+func (s *providerSite) staff(t *testing.T, path string, body siteForm) {
+	t.Helper()
+	request := must(http.NewRequestWithContext(t.Context(), http.MethodPost, s.HTTP()+path, bytes.NewReader(must(json.Marshal(body)))))
+	request.Header.Set("Content-Type", "application/json")
+	request.Header.Set("Authorization", "Bearer "+s.Token(auth.Principal{Name: "root", Role: auth.Admin}))
+	response := must(s.visitor(t).web.Do(request)) //nolint:bodyclose // the next line closes it
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		t.Fatalf("%s: %s %s", path, response.Status, must(io.ReadAll(response.Body)))
+	}
+}
+
 // siteVisitor is a browser with its own cookies.
 type siteVisitor struct {
 	t    *testing.T
@@ -173,10 +186,7 @@ func (s *providerSite) testNewUser(t *testing.T) {
 		t.Error("the same subject at another issuer is the same user")
 	}
 
-	disable := must(http.NewRequestWithContext(t.Context(), http.MethodPost,
-		s.HTTP()+"/auth/accounts/"+strings.TrimPrefix(first.User.ID, "account|")+":disable", nil))
-	disable.Header.Set("Authorization", "Bearer "+s.Token(auth.Principal{Name: "root", Role: auth.Admin}))
-	must(v.web.Do(disable)).Body.Close() //nolint:bodyclose // it is
+	s.staff(t, "/rkcy.accounts.v1.AccountService/Disable", siteForm{"id": first.User.ID})
 	v.logIn("work", "ann", http.StatusForbidden, "ACCOUNT_DISABLED")
 }
 
@@ -193,6 +203,14 @@ func (s *providerSite) testClaimedAddress(t *testing.T) {
 	s.add("work", "bob", "Bob@work.example")
 	s.visitor(t).logIn("work", "bob", http.StatusOK, bob.User.ID, `"has_password":true`)
 	s.token(t, "bob@work.example", accounts.MailProviderLinked)
+
+	// Whoever has this account's password may not be the owner of its address.
+	s.staff(t, "/v1/platform/instances:create", siteForm{
+		"concern": "user_account", "reason": "an import",
+		"values": siteForm{"id": "unconfirmed", "email": "old@work.example", "password_hash": "$2a$05$" + strings.Repeat("C", 53)},
+	})
+	s.add("work", "old", "old@work.example")
+	s.visitor(t).logIn("work", "old", http.StatusConflict, `"field":"email"`)
 
 	// A claim to a free address reserves nothing, until its link is opened.
 	v := s.visitor(t)
@@ -257,6 +275,10 @@ func (s *providerSite) testFlowBelongsToItsBrowser(t *testing.T) {
 	second.finish(own, http.StatusOK)
 	second.finish(own, http.StatusForbidden, "INVALID_LINK")
 
+	// The provider signs an ID token for another login.
+	target := strings.Replace(first.post("provider-start", start, http.StatusOK).URL, "nonce=", "nonce=other", 1)
+	first.finish(must(url.Parse(s.providers["social"].LogIn(t, target, "first"))), http.StatusForbidden, "PROVIDER_REFUSED")
+
 	late := first.atProvider(start, "first")
 	s.clock.Advance(10 * time.Minute)
 	first.finish(late, http.StatusForbidden, "too long")
@@ -285,5 +307,5 @@ func (s *providerSite) testProviderIsDown(t *testing.T) {
 	s.add("social", "gil", "")
 	callback := v.atProvider(siteForm{"provider": "social"}, "gil")
 	s.providers["social"].Stop()
-	v.finish(callback, http.StatusServiceUnavailable, "social cannot be reached")
+	v.finish(callback, http.StatusServiceUnavailable)
 }
