@@ -401,7 +401,9 @@ export class Accounts {
           if (leavesDoubt(error) && !repeatable.includes(route)) {
             throw new UnknownOutcomeError(error, undefined);
           }
-          if (!isTemporary(error) || error.reason === "TOO_MANY_ATTEMPTS") { // that wait is for the user to see
+          // These waits are for the user to see, who may have another way to log in.
+          const providerIsDown = route === "provider-start" && error.reason === "UNAVAILABLE";
+          if (!isTemporary(error) || error.reason === "TOO_MANY_ATTEMPTS" || providerIsDown) {
             throw error;
           }
           await scope.sleep(edges.delay(failures, error)).catch(() => Promise.reject(error));

@@ -244,3 +244,10 @@ test("a provider's address must be a web address", async (t) => {
   (await auth("provider-start")).respond(Response.json({ url: "ftp://provider.example/" }));
   assert.equal((await refused).code, Code.FailedPrecondition);
 });
+
+test("a provider that is down is reported at once", async (t) => {
+  const { accounts, auth } = await openAsAnn(t);
+  const refused = failure(accounts.signInWith("oidc"));
+  (await auth("provider-start")).respond(refusal(503, Code.Unavailable, "UNAVAILABLE"));
+  assert.equal((await refused).rawMessage, "refused");
+});
