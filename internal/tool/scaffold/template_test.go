@@ -54,7 +54,10 @@ func TestBoxOfficeSharesTheTemplatesFiles(t *testing.T) {
 	for _, f := range files {
 		content[f.Name] = f.Content
 	}
-	for _, name := range []string{"package.json", "tsconfig.json", "vite.config.js", "src/client.ts", "src/Form.tsx", "src/Login.tsx"} {
+	for _, name := range []string{
+		"package.json", "tsconfig.json", "vite.config.js", "src/client.ts", "src/fields.tsx", "src/Form.tsx", "src/Links.tsx",
+		"src/Login.tsx", "src/navigation.ts", "src/Settings.tsx", "src/SignIn.tsx",
+	} {
 		if shipped(t, "examples/tickets/web/"+name) != content["web/"+name] {
 			t.Errorf("the box office's web/%s differs from that of a new project", name)
 		}

@@ -15,8 +15,7 @@ export function App() {
         <h1>Box office</h1>
         {user && <LogOut user={user} />}
       </header>
-      <Login />
-      {user && <Shows key={user.id} edge={edge} user={user} />}
+      <Login>{user && <Shows key={user.id} edge={edge} user={user} />}</Login>
     </>
   );
 }

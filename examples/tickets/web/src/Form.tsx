@@ -1,46 +1,40 @@
-import { CommittedError, EdgeError, UnknownOutcomeError } from "@rocketcycle/client";
-import { type ReactNode, useState, useTransition } from "react";
+import { useWrite } from "@rocketcycle/client/react";
+import type { ReactNode } from "react";
+import { useEdge } from "./client";
+
+/** Field returns the value of the input with a name, or "" if there is none. */
+export type Field = (name: string) => string;
 
 interface Props {
   id?: string;
   button: string;
-  /** Sends the request. `field` returns the value of the input with a name. */
-  send: (field: (name: string) => string) => Promise<unknown>;
+  /** Sends the request. */
+  send: (field: Field) => Promise<unknown>;
   /** The message after a success. */
   done?: string;
   children?: ReactNode;
 }
 
-/** Form sends a request, and shows its outcome. The client retries the request, which takes effect at most once. */
+/** Form sends a request once, even after a double click, and shows what has become of it. */
 export function Form({ id, button, send, done = "Done.", children }: Props) {
-  const [message, setMessage] = useState("");
-  const [sending, startSending] = useTransition();
-  const submit = async (data: FormData) => {
-    try {
-      await send((name) => String(data.get(name)));
-      setMessage(done);
-    } catch (error) {
-      if (error instanceof CommittedError) {
-        setMessage(done); // only the response was lost
-      } else if (error instanceof UnknownOutcomeError) {
-        setMessage("No answer. The request may have taken effect.");
-      } else {
-        setMessage(error instanceof EdgeError ? error.rawMessage : String(error));
-      }
+  const write = useWrite(useEdge(), async (form: HTMLFormElement) => {
+    const data = new FormData(form);
+    await send((name) => (data.get(name) as string | null) ?? "");
+    for (const input of form.querySelectorAll<HTMLInputElement>("input[type=password]")) {
+      input.value = ""; // or the next person at this screen could use it
     }
-  };
+  });
   return (
     <form
       id={id}
       onSubmit={(event) => {
         event.preventDefault();
-        const data = new FormData(event.currentTarget);
-        startSending(() => submit(data));
+        write.run(event.currentTarget);
       }}
     >
       {children}
-      <button disabled={sending}>{button}</button>
-      <output>{sending ? "" : message}</output>
+      <button disabled={write.busy}>{button}</button>
+      <output className={write.state}>{write.state === "done" ? done : write.message}</output>
     </form>
   );
 }
