@@ -11,7 +11,6 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -26,7 +25,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/internal/browser"
 )
 
-// A user of a new project with accounts goes through all of its forms, and stays logged in until logging out.
+// A user of a new project with accounts stays logged in until logging out. TestAccountPages has the other forms.
 func TestLoginInBrowser(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds a project, and waits for tokens to expire")
@@ -38,9 +37,7 @@ func TestLoginInBrowser(t *testing.T) {
 	run := func(commands ...string) {
 		t.Helper()
 		for _, command := range commands {
-			if out, code := a.shell(command); code != 0 {
-				t.Fatalf("%s: %s", command, out)
-			}
+			a.succeed(command)
 			if command == "make run" {
 				site.edge.Store(a.game.names["localhost:11370"])
 			}
@@ -49,19 +46,17 @@ func TestLoginInBrowser(t *testing.T) {
 	run("rkcy new bank --accounts", "cd bank", "make test", "make run", "build/bank edge create account id=shop")
 	first := browser.Tab{T: t, Ctx: browser.New(t, "WebSocket", "Failed to load resource")} // restarts and refused requests
 	open := func(b browser.Tab, url string) { b.Check(chromedp.Do(b.Ctx, chromedp.Navigate(url))) }
-	follow := func(b browser.Tab, purpose string) { b.Eval(`location.href = "` + a.link(purpose) + `"`) }
+	follow := func(b browser.Tab, purpose string) { b.Eval(`location.href = "` + a.link(site.URL, purpose) + `"`) }
 
 	t.Log("sign up, and see a live change")
 	open(first, site.URL+"/#signup")
 	first.Submit("#signup", "email", "ann@example.com", "password", "password")
 	first.Await("#signup output", "common")
 	first.Submit("#signup", "password", "seven blue kettles")
-	first.Submit("#open", "account", "ann")
-	first.Await("#accounts", "ann 100 shop 0")
-	first.Await("#unconfirmed", "ann@example.com")
 	follow(first, "confirm")
 	first.Submit("#confirm")
-	first.Await("#confirm output", "confirmed")
+	first.Submit("#open", "account", "ann")
+	first.Await("#accounts", "ann 100 shop 0")
 
 	t.Log("a reload, and a second tab")
 	site.short.Store(true)
@@ -125,10 +120,10 @@ func TestLoginInBrowser(t *testing.T) {
 
 var errNotYet = errors.New("not yet")
 
-// link waits until the program has printed a link, and returns it.
-func (a *apprentice) link(purpose string) (link string) {
+// link waits until the program has printed a link to a site, and returns the first.
+func (a *apprentice) link(site, purpose string) (link string) {
 	a.t.Helper()
-	pattern := regexp.MustCompile(`http://\S+#` + purpose + `=[\w.-]+`)
+	pattern := linkPattern(site, purpose)
 	testkit.Eventually(a.t, "the link is printed", func() error {
 		link = pattern.FindString(a.log.String())
 		if link == "" {
@@ -211,4 +206,10 @@ func (b *lockedBuffer) String() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.text.String()
+}
+
+func (b *lockedBuffer) Reset() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.text.Reset()
 }

@@ -57,8 +57,13 @@ func TestTickets(t *testing.T) {
 // buySeats uses the box office's page, while another customer reserves seats.
 func buySeats(a *apprentice) {
 	b := browser.Tab{T: a.t, Ctx: browser.New(a.t, "Failed to load resource")}
-	b.Check(chromedp.Do(b.Ctx, chromedp.Navigate("http://"+a.game.names["localhost:11370"]+"/#signup")))
+	site := "http://" + a.game.names["localhost:11370"]
+	visit(b, site+"/#signup")
+	b.Await("#signup", "")
+	a.log.Reset() // the guides have printed links too
 	b.Submit("#signup", "email", "dora@example.com", "password", "three green teapots")
+	visit(b, a.link(site, "confirm"))
+	b.Submit("#confirm")
 	b.Submit("#sample")
 	b.Await("#heading", "The Tempest: 98 seats left")
 	for _, command := range []string{

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"net"
@@ -82,6 +81,16 @@ func (a *apprentice) shell(command string) (string, int) {
 		a.t.Fatal(err)
 	}
 	return string(out), cmd.ProcessState.ExitCode()
+}
+
+// succeed runs commands, none of which may fail.
+func (a *apprentice) succeed(commands ...string) {
+	a.t.Helper()
+	for _, command := range commands {
+		if out, code := a.shell(command); code != 0 {
+			a.t.Fatalf("%s: %s", command, out)
+		}
+	}
 }
 
 // beside starts a command that runs until the test ends, and returns its first line of output.
@@ -204,22 +213,6 @@ func (a *apprentice) saved(f Fence) {
 	out := a.dev.Await(readyText, "is still running", "waiting for a change")
 	if strings.Contains(out, "the page was not built") || strings.Contains(out, "error TS") {
 		a.t.Errorf("%v: %s", f, out)
-	}
-}
-
-var screenshots = flag.String("screenshots", "", "directory for pictures of the pages")
-
-// checkWidths checks that the page fits a desktop and a phone.
-func checkWidths(b browser.Tab) {
-	for _, width := range []int64{1280, 360} {
-		b.Check(chromedp.Do(b.Ctx, chromedp.EmulateViewport(width, 800)))
-		if got := must(chromedp.Run(b.Ctx, chromedp.Evaluate[int64]("document.documentElement.scrollWidth"))); got > width {
-			b.T.Errorf("the page is %d pixels wide, in a window of %d", got, width)
-		}
-		if *screenshots != "" {
-			picture := must(chromedp.Run(b.Ctx, chromedp.CaptureScreenshot()))
-			b.Check(os.WriteFile(filepath.Join(*screenshots, fmt.Sprint(b.T.Name(), "-", width, ".png")), picture, 0o600))
-		}
 	}
 }
 
