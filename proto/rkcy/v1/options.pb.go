@@ -164,8 +164,8 @@ type ConcernOptions struct {
 	// Names of the FOREIGN KEY constraints that refer to the table. The platform does not look for
 	// referring rows, so it rejects every deletion unless the handler has a ValidateDelete method.
 	ReferencedBy []string `protobuf:"bytes,14,rep,name=referenced_by,json=referencedBy,proto3" json:"referenced_by,omitempty"`
-	// Names of an existing table's constraints, indexes and triggers that the platform cannot enforce. Your handlers
-	// must comply with them. The schema check fails if one is missing from this list.
+	// Names of the table's constraints, indexes and triggers that the platform does not enforce. Your handlers must
+	// comply with them. `db migrate` refuses one that is missing from this list.
 	Accept []string `protobuf:"bytes,15,rep,name=accept,proto3" json:"accept,omitempty"`
 	// Creates an SQL index for a frequent list query. Name the fields that the filter compares with =, and then the
 	// sort order, as in "player_id, currency.gold desc". A command fails with INVALID_ARGUMENT if these fields and
@@ -186,7 +186,10 @@ type ConcernOptions struct {
 	SizeLimit []*SizeLimit `protobuf:"bytes,17,rep,name=size_limit,json=sizeLimit,proto3" json:"size_limit,omitempty"`
 	// Each instance gives one user a role in one tenant. Visibility rules then use these memberships instead of the
 	// tenant in the caller's token. Only one Concern can have this option.
-	Membership    *Membership `protobuf:"bytes,18,opt,name=membership,proto3" json:"membership,omitempty"`
+	Membership *Membership `protobuf:"bytes,18,opt,name=membership,proto3" json:"membership,omitempty"`
+	// Name of the generated Go function that returns the Concern's definition. Defaults to New and the message's name,
+	// so set it if another message has that name.
+	GoConstructor string `protobuf:"bytes,19,opt,name=go_constructor,json=goConstructor,proto3" json:"go_constructor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -338,6 +341,13 @@ func (x *ConcernOptions) GetMembership() *Membership {
 		return x.Membership
 	}
 	return nil
+}
+
+func (x *ConcernOptions) GetGoConstructor() string {
+	if x != nil {
+		return x.GoConstructor
+	}
+	return ""
 }
 
 // Membership describes a Concern in which each instance gives one user a role in one tenant.
@@ -615,7 +625,7 @@ type Index struct {
 	// Name in lower snake case, such as "by_customer". It generates the method ByCustomer.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The index keeps one list for each value of these fields or key columns. They can be scalars, enums or
-	// timestamps. NULL differs from zero and from the empty string. Without `by`, there is a single list.
+	// timestamps, and nested. NULL differs from zero and from the empty string. Without `by`, there is a single list.
 	By []string `protobuf:"bytes,2,rep,name=by,proto3" json:"by,omitempty"`
 	// The fields or columns by which each list is sorted, each optionally followed by " desc". Ties are sorted by
 	// key, and text is compared bytewise. An unset field comes first, and no bound such as Below includes it.
@@ -1639,7 +1649,7 @@ var File_rkcy_v1_options_proto protoreflect.FileDescriptor
 
 const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\n" +
-	"\x15rkcy/v1/options.proto\x12\arkcy.v1\x1a google/protobuf/descriptor.proto\"\xe5\x04\n" +
+	"\x15rkcy/v1/options.proto\x12\arkcy.v1\x1a google/protobuf/descriptor.proto\"\x8c\x05\n" +
 	"\x0eConcernOptions\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x16\n" +
@@ -1665,7 +1675,8 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"size_limit\x18\x11 \x03(\v2\x12.rkcy.v1.SizeLimitR\tsizeLimit\x123\n" +
 	"\n" +
 	"membership\x18\x12 \x01(\v2\x13.rkcy.v1.MembershipR\n" +
-	"membership\"L\n" +
+	"membership\x12%\n" +
+	"\x0ego_constructor\x18\x13 \x01(\tR\rgoConstructor\"L\n" +
 	"\n" +
 	"Membership\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x12\n" +
