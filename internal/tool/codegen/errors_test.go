@@ -316,7 +316,7 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 				"shop.proto:2: message Cart: the Go name CartConcern, the name of the Concern, " +
 					"is taken by message CartConcern (shop.proto:4); rename one of the two",
 				"shop.proto:2: message Cart: the Go name NewCart, the constructor of the definition, " +
-					"is taken by message NewCart (shop.proto:5); rename one of the two",
+					"is taken by message NewCart (shop.proto:5); choose another with option (rkcy.v1.concern).go_constructor",
 			},
 		},
 		"Go names of enums, nested messages and oneofs": {
@@ -330,7 +330,7 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 				"shop.proto:2: message Cart_: the Go name Cart_Update, the constructor of the update step, " +
 					"is taken by enum Update (shop.proto:3); rename one of the two",
 				"shop.proto:2: message Cart_: the Go name NewCart_, the constructor of the definition, " +
-					"is taken by enum NewCart_ (shop.proto:4); rename one of the two",
+					"is taken by enum NewCart_ (shop.proto:4); choose another with option (rkcy.v1.concern).go_constructor",
 			},
 		},
 		"Go name of a command": {
@@ -524,7 +524,7 @@ message LimitOf {}`,
 				"shop.proto:3: message Limit: the Go name LimitOf, the instance lookup function, " +
 					"is taken by message LimitOf (shop.proto:5); rename one of the two",
 				"shop.proto:3: message Limit: the Go name NewLimitConfig, the constructor of the definition, " +
-					"is taken by message NewLimitConfig (shop.proto:4); rename one of the two",
+					"is taken by message NewLimitConfig (shop.proto:4); choose another with option (rkcy.v1.concern).go_constructor",
 			},
 		},
 	} {

@@ -331,17 +331,17 @@ func (p *goPrinter) contextOf(cmd commandModel) string {
 // constructor prints the function that builds a rkcyimpl.Concern from a handler.
 func (p *goPrinter) constructor() {
 	t := p.typ
-	p.doc("New"+t+" returns the Concern's definition, with the methods of h.", "")
+	p.doc(p.constructorName()+" returns the Concern's definition, with the methods of h.", "")
 	if p.needsHandler() {
 		p.P("// It panics if h is nil, or if a validation method has the wrong signature.")
 	} else {
 		p.P("// It panics if a validation method has the wrong signature.")
 	}
 	h, d := p.local("h"), p.local("d")
-	p.P("func New", t, "(", h, " ", t, "Handler) ", p.definition, " {")
+	p.P("func ", p.constructorName(), "(", h, " ", t, "Handler) ", p.definition, " {")
 	if p.needsHandler() {
 		p.P("if ", h, " == nil {")
-		p.P("panic(", strconv.Quote("New"+t+": the handler is nil"), ")")
+		p.P("panic(", strconv.Quote(p.constructorName()+": the handler is nil"), ")")
 		p.P("}")
 	}
 	p.P(d, " := ", p.definition, "{")

@@ -79,9 +79,9 @@ func list(words []string) string {
 func (p *goPrinter) config() {
 	t := p.typ
 	definition := p.QualifiedGoIdent(implPackage.Ident("ConfigConcern"))
-	p.doc("New"+t+"Config returns the config Concern's definition. If validate is not nil, it can reject", "")
+	p.doc(p.constructorName()+" returns the config Concern's definition. If validate is not nil, it can reject", "")
 	p.P("// an instance before it is published.")
-	p.P("func New", t, "Config(validate func(*", t, ") error) ", definition, " {")
+	p.P("func ", p.constructorName(), "(validate func(*", t, ") error) ", definition, " {")
 	p.P("d := ", definition, "{")
 	p.P("Name: ", t, "Concern,")
 	p.P("New: func() ", p.message, " { return new(", t, ") },")

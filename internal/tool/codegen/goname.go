@@ -1,7 +1,9 @@
 package codegen
 
 import (
+	"cmp"
 	"fmt"
+	"go/token"
 	"maps"
 	"regexp"
 	"slices"
@@ -67,6 +69,15 @@ func (n goNames) reserve(c *collector, d, owner protoreflect.Descriptor, name, w
 	n[name] = fmt.Sprintf("%s of %s (%s)", what, describe(owner), position(owner))
 }
 
+// constructorName returns the name of the function that returns the Concern's definition.
+func (c *concernModel) constructorName() string {
+	name := "New" + c.message.GoIdent.GoName
+	if c.config {
+		name += "Config"
+	}
+	return cmp.Or(concernOptions(c.message).GetGoConstructor(), name)
+}
+
 // addConcern adds the names generated for a Concern and reports conflicts.
 func (n goNames) addConcern(c *collector, concern *concernModel) {
 	message := concern.message
@@ -79,6 +90,11 @@ func (n goNames) addConcern(c *collector, concern *concernModel) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		reserve(message.Desc, name, names[name], "rename one of the two")
+	}
+	if name := concern.constructorName(); token.IsIdentifier(name) && token.IsExported(name) {
+		reserve(message.Desc, name, "the constructor of the definition", "choose another with option (rkcy.v1.concern).go_constructor")
+	} else {
+		c.errorf(message.Desc, "go_constructor %q must be an exported Go name, such as New%sConcern", name, message.GoIdent.GoName)
 	}
 	if !concern.config { // the plural is often the name of a message that lists instances
 		concern.accessorName = plural(message.GoIdent.GoName)

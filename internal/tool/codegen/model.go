@@ -121,9 +121,8 @@ func (c *concernModel) goNames() map[string]string {
 	m := c.message.GoIdent.GoName
 	if c.config {
 		return map[string]string{
-			m + "Concern":        "the name of the Concern",
-			"New" + m + "Config": "the constructor of the definition",
-			m + "Of":             "the instance lookup function",
+			m + "Concern": "the name of the Concern",
+			m + "Of":      "the instance lookup function",
 		}
 	}
 	return map[string]string{
@@ -137,7 +136,6 @@ func (c *concernModel) goNames() map[string]string {
 		m + "Calls":   "the type of the accessor",
 		m + "Handler": "the interface of the handler",
 		m + "Mapping": "the storage mapping",
-		"New" + m:     "the constructor of the definition",
 	}
 }
 
