@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
@@ -37,11 +38,11 @@ func Edit[M proto.Message](tx txn.Tx, read txn.TypedStep[M], keyOf func(M) strin
 			return failed[M](tx, err)
 		}
 	}
-	changes, paths := difference(before, after)
+	changes, paths := difference(before.ProtoReflect(), after.ProtoReflect())
 	if len(paths) == 0 {
 		return locked
 	}
-	payload := UpdatePayload(changes, paths...)
+	payload := UpdatePayload(changes.Interface(), paths...)
 	return txn.Call(tx, NewStep(read.Concern, read.Key, txn.CommandUpdate, rkcyv1.Access_ACCESS_WRITE, payload, read.NewResult))
 }
 
@@ -63,21 +64,34 @@ func checkUnchanged[M proto.Message](tx txn.Tx, read txn.TypedStep[M], before M)
 		read.Concern, read.Key)
 }
 
-// difference returns the names of the top-level fields in which two messages differ, and a message with only those fields
-// of after. A large instance with a small change thus makes a small call.
-func difference(before, after proto.Message) (changes proto.Message, paths []string) {
-	old, now := before.ProtoReflect(), after.ProtoReflect()
-	out, fields := now.New(), now.Descriptor().Fields()
+// difference returns the paths of the fields in which two messages differ, and a message with only those fields of after. A
+// large instance with a small change thus makes a small call.
+func difference(before, after protoreflect.Message) (changes protoreflect.Message, paths []string) {
+	changes = after.New()
+	fields := after.Descriptor().Fields()
 	for i := range fields.Len() {
 		fd := fields.Get(i)
-		isSet := now.Has(fd)
-		if isSet == old.Has(fd) && (!isSet || now.Get(fd).Equal(old.Get(fd))) {
-			continue
-		}
-		paths = append(paths, string(fd.Name()))
-		if isSet {
-			out.Set(fd, now.Get(fd))
+		wasSet, isSet := before.Has(fd), after.Has(fd)
+		switch {
+		case wasSet == isSet && (!isSet || after.Get(fd).Equal(before.Get(fd))):
+		case wasSet && isSet && hasFieldsOfItsOwn(fd): // the caller may not be allowed to write all of them
+			inner, innerPaths := difference(before.Get(fd).Message(), after.Get(fd).Message())
+			changes.Set(fd, protoreflect.ValueOfMessage(inner))
+			for _, path := range innerPaths {
+				paths = append(paths, string(fd.Name())+"."+path)
+			}
+		case isSet:
+			changes.Set(fd, after.Get(fd))
+			paths = append(paths, string(fd.Name()))
+		default:
+			paths = append(paths, string(fd.Name()))
 		}
 	}
-	return out.Interface(), paths
+	return changes, paths
+}
+
+// hasFieldsOfItsOwn reports whether fd is a single message that is not a plain value, as a Timestamp is.
+func hasFieldsOfItsOwn(fd protoreflect.FieldDescriptor) bool {
+	isSingle := fd.Kind() == protoreflect.MessageKind && !fd.IsList() && !fd.IsMap()
+	return isSingle && fd.Message().FullName().Parent() != "google.protobuf"
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	officev1 "github.com/rocketcycle/rocketcycle/test/access/proto/office/v1"
+	studiov1 "github.com/rocketcycle/rocketcycle/test/access/proto/studio/v1"
 	teamv1 "github.com/rocketcycle/rocketcycle/test/access/proto/team/v1"
 )
 
@@ -137,6 +138,24 @@ func TestEditHasTheChecksOfUpdate(t *testing.T) {
 	concerntest.StartAs(t, r, ann, invoke(give)).Rejected(errcode.PermissionDenied, "would not belong")
 	concerntest.StartAs(t, r, ann, invoke(gift)).Ok()
 	concerntest.StartAs(t, r, ann, invoke(saga)).Rejected(errcode.InvalidArgument, "a saga cannot use Edit")
+}
+
+// A teacher may change the bank of an account, but not its number, which is sensitive.
+func TestEditStoresOnlyTheNestedFieldThatHasChanged(t *testing.T) {
+	f := script("edit", func(tx txn.Tx) error {
+		studiov1.Carts(tx).AsCaller().Edit("c1", func(c *studiov1.Cart) error {
+			c.Account.Bank = "other"
+			return nil
+		})
+		return nil
+	})
+	r := concerntest.NewRunner(t, concerntest.Config{Concerns: studioApplication(studio{}).Concerns, Functions: []txn.Function{f}})
+	r.Put(staffer("tess", studiov1.Role_TEACHER), &studiov1.Cart{Id: "c1", Org: "yoga", Account: &studiov1.Account{Number: "1"}})
+	concerntest.StartAs(t, r, teamUser("tess"), invoke(f)).Ok()
+	want := &studiov1.Cart{Id: "c1", Org: "yoga", Account: &studiov1.Account{Number: "1", Bank: "other"}}
+	if got := r.Instance(studiov1.CartConcern, "c1"); !proto.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
 }
 
 func TestFindReportsAbsence(t *testing.T) {

@@ -1,6 +1,7 @@
 package access
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	officev1 "github.com/rocketcycle/rocketcycle/test/access/proto/office/v1"
+	studiov1 "github.com/rocketcycle/rocketcycle/test/access/proto/studio/v1"
 	teamv1 "github.com/rocketcycle/rocketcycle/test/access/proto/team/v1"
 )
 
@@ -105,7 +107,6 @@ func TestWriteRule(t *testing.T) {
 		"set a timer":                 {inAnHour("bob", rewriteNote("ann")), missing},
 		"schedule on her own":         {inAnHour("ann", rewriteNote("ann")), allowed},
 		"schedule on another":         {inAnHour("ann", retitle), denied},
-		"schedule on a missing one":   {inAnHour("ann", rewriteNote("future")), missing},
 		"schedule a trusted command":  {inAnHour("ann", rewriteNote("bob").Trusted()), allowed},
 		"trust only the timer":        {trusted(inAnHour("bob", rewriteNote("bob"))), missing},
 		"trust only the command":      {inAnHour("bob", rewriteNote("bob").Trusted()), missing},
@@ -146,31 +147,86 @@ func TestAnonymousUserOwnsNothing(t *testing.T) {
 	wantCode(t, runAs(t, r, anonymous, rewriteNote("free").Step), allowed)
 }
 
-func TestScheduledCommandIsAuthorizedWhenScheduled(t *testing.T) {
+// Between the scheduling and the run, bob comes to own every note that the command can name.
+func TestScheduledCommandCannotChangeWhatHasPassedToAnother(t *testing.T) {
 	for name, c := range map[string]struct {
-		timer string
-		step  txn.TypedStep[*officev1.Note]
-		runs  bool
+		step             txn.TypedStep[*officev1.Note]
+		fails, hasEffect bool
 	}{
-		"it outlasts the ownership":      {"ann", rewriteNote("ann"), true},
-		"also under another timer":       {"free", rewriteNote("ann"), true},
-		"it cannot take the instance":    {"ann", giveTo("ann", "ann"), false},
-		"there was nothing to authorize": {"future", rewriteNote("future"), false},
-		"upsert of a missing instance":   {"ann", officev1.NoteUpsert(&officev1.Note{Id: "future", Text: "x"}, "text"), false},
-		"it cannot plant an instance":    {"ann", officev1.NoteCreate(noteOf("bob", "new")), false},
+		"it is no longer needed":   {step: officev1.NoteUpdate(&officev1.Note{Id: "ann"}, "text")},
+		"it is trusted":            {step: rewriteNote("ann").Trusted(), hasEffect: true},
+		"it was hers":              {step: rewriteNote("ann"), fails: true},
+		"it was free":              {step: officev1.NoteDelete("free"), fails: true},
+		"it did not exist":         {step: rewriteNote("future"), fails: true},
+		"it takes the instance":    {step: giveTo("ann", "ann"), fails: true},
+		"it plants a new instance": {step: officev1.NoteCreate(noteOf("bob", "new")), fails: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newDesks(t)
-			wantCode(t, runAs(t, r, teamUser("ann"), inAnHour(c.timer, c.step)), allowed)
+			wantCode(t, runAs(t, r, teamUser("ann"), inAnHour("ann", c.step)), allowed)
 			concerntest.Start(t, r, giveTo("bob", "ann")).Ok()
+			concerntest.Start(t, r, giveTo("bob", "free")).Ok()
 			r.Put(noteOf("bob", "future"))
 			r.Changes()
 			r.Advance(2 * time.Hour)
-			if failed, changes := r.FailedCalls(), r.Changes(); (len(failed) == 0) != c.runs || (len(changes) > 0) != c.runs {
-				t.Errorf("failed calls: %v, changes: %v; want it to run: %v", failed, changes, c.runs)
+			if failed, changes := r.FailedCalls(), r.Changes(); (len(failed) > 0) != c.fails || (len(changes) > 0) != c.hasEffect {
+				t.Errorf("failed calls: %v, changes: %v; want a failure: %v, and an effect: %v", failed, changes, c.fails, c.hasEffect)
 			}
 		})
 	}
+}
+
+func TestScheduledCommandOutlastsMembership(t *testing.T) {
+	r := newTeam(t)
+	later := teamv1.DocUpdate(&teamv1.Doc{Id: "acme/plan", Text: "later"}, "text").At(r.Now().Add(time.Hour))
+	concerntest.StartAs(t, r, teamUser("eddie"), txn.ScheduleCall(teamv1.DocConcern, "acme/draft", "later", later)).Ok()
+	concerntest.Start(t, r, teamv1.MemberDelete(memberKey("acme", "eddie"))).Ok()
+	r.Advance(time.Hour)
+	wantText(t, r, "acme/plan", "later")
+}
+
+// Whether a function waits for a call changes the order in which the steps run, as the placement of the instances does.
+func TestAuthorizationDoesNotDependOnTheOrderOfSteps(t *testing.T) {
+	for name, c := range map[string]struct {
+		first, second txn.Step
+		want          errcode.Code
+	}{
+		"create":    {inAnHour("free", rewriteNote("new")), officev1.NoteCreate(noteOf("ann", "new")).Step, allowed},
+		"hand over": {inAnHour("free", rewriteNote("ann")), giveTo("bob", "ann").Trusted().Step, allowed},
+		"take":      {inAnHour("free", rewriteNote("bob")), giveTo("ann", "bob").Trusted().Step, errcode.NotFound},
+	} {
+		for _, waits := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, "/waits=", waits), func(t *testing.T) {
+				f := script("f", func(tx txn.Tx) (err error) {
+					if scheduled := tx.Call(c.first); waits {
+						_, err = scheduled.Get()
+					}
+					tx.Call(c.second)
+					return err
+				})
+				wantCode(t, runAs(t, newDesks(t, f), teamUser("ann"), invoke(f).Step), c.want)
+			})
+		}
+	}
+}
+
+func TestTimerOfAMissingInstanceBelongsToItsCaller(t *testing.T) {
+	r, purge := newDesks(t), inAnHour("gone", officev1.LedgerDelete("ledger"))
+	cancel := txn.CancelCall(officev1.NoteConcern, "gone", "later").Step
+	wantCode(t, runAs(t, r, teamUser("bob"), purge), allowed)
+	wantCode(t, runAs(t, r, teamUser("ann"), cancel), errcode.PermissionDenied)
+	wantCode(t, runAs(t, r, teamUser("ann"), purge), errcode.PermissionDenied)
+	wantCode(t, runAs(t, r, teamUser("bob"), cancel), allowed)
+	wantCode(t, runAs(t, r, teamUser("ann"), purge), allowed)
+}
+
+func TestMembershipsWithoutARuleAreProtected(t *testing.T) {
+	r := concerntest.NewRunner(t, concerntest.Config{Concerns: studioApplication(studio{}).Concerns})
+	r.Put(staffer("carl", studiov1.Role_CLEANER))
+	wantCode(t, runAs(t, r, teamUser("mallory"), studiov1.StafferCreate(staffer("mallory", studiov1.Role_TEACHER)).Step),
+		errcode.PermissionDenied)
+	wantCode(t, runAs(t, r, teamUser("carl"), studiov1.StafferUpdate(staffer("carl", studiov1.Role_TEACHER), "role").Step),
+		errcode.NotFound)
 }
 
 func TestTrustIsNotInherited(t *testing.T) {
@@ -220,6 +276,9 @@ func TestWriteRuleFollowsMemberships(t *testing.T) {
 	}{
 		"update": {rewrite.Step, [4]errcode.Code{allowed, allowed, denied, missing}},
 		"create": {teamv1.DocCreate(&teamv1.Doc{Id: "acme/new"}).Step, [4]errcode.Code{allowed, allowed, denied, denied}},
+		"create under a key that is taken": {
+			teamv1.DocCreate(&teamv1.Doc{Id: "acme/plan"}).Step, [4]errcode.Code{errcode.AlreadyExists, errcode.AlreadyExists, denied, denied},
+		},
 		"promote the viewer": {
 			teamv1.MemberUpdate(member("acme", "bob", teamv1.Role_ADMIN), "role").Step, [4]errcode.Code{denied, denied, denied, missing},
 		},

@@ -9,13 +9,22 @@ import (
 
 // These methods say to whom an instance belongs. The write rule builds on them; see docs/design/write-rule.md.
 
-// Protects reports whether an instance can belong to anyone: the rule has an owner or a tenant.
-func (r *Rule) Protects() bool { return len(r.Owner) > 0 || r.Tenant != nil }
+// Protects reports whether an instance can belong to anyone.
+func (r *Rule) Protects() bool { return len(r.Owner) > 0 || r.Tenant != nil || r.claimsAll() }
 
-// IsClaimed reports whether an instance, which may be nil, has an owner or a tenant.
+// claimsAll reports whether every instance belongs to someone, whatever its fields say. A membership belongs to its tenant
+// even if no rule shows it. A predicate that decides alone takes the place of an owner field.
+func (r *Rule) claimsAll() bool {
+	return r.grantsRoles || r.Custom && !r.Public && len(r.Owner) == 0 && r.Tenant == nil
+}
+
+// IsClaimed reports whether an instance, which may be nil, belongs to an owner or a tenant.
 func (r *Rule) IsClaimed(instance proto.Message) bool {
 	if instance == nil {
 		return false
+	}
+	if r.claimsAll() {
+		return true
 	}
 	m := instance.ProtoReflect()
 	for _, fd := range r.Owner {
@@ -24,21 +33,6 @@ func (r *Rule) IsClaimed(instance proto.Message) bool {
 		}
 	}
 	return r.Tenant != nil && r.TenantOf(instance) != "" // the tenant of a rule's readers owns nothing
-}
-
-// ChangesHands reports whether after has an owner or a tenant that before does not have. Either may be nil.
-func (r *Rule) ChangesHands(before, after proto.Message) bool {
-	if before == nil || after == nil {
-		return r.IsClaimed(after)
-	}
-	for _, fd := range r.Owner {
-		owner := after.ProtoReflect().Get(fd).String()
-		if owner != "" && owner != before.ProtoReflect().Get(fd).String() {
-			return true
-		}
-	}
-	tenant := r.TenantOf(after)
-	return r.Tenant != nil && tenant != "" && tenant != r.TenantOf(before)
 }
 
 // ImpliedBy returns the instance that the named user could create under a key, if the key alone names an owner or a tenant.

@@ -68,6 +68,8 @@ type Rule struct {
 	sensitive bool
 	// secret is true if an instance has a field that is never revealed.
 	secret bool
+	// grantsRoles is true if the instances are memberships.
+	grantsRoles bool
 	// newInstance returns an empty instance. It is nil in a Rule that has no Concern definition.
 	newInstance func() proto.Message
 }
@@ -101,6 +103,7 @@ func newRule(def rkcyimpl.Concern, members *Memberships) (*Rule, error) {
 	r.keyColumns = len(columnsOf(keyOf(message)))
 	r.sensitive = CanBeSensitive(message)
 	r.secret = HasSecret(message)
+	r.grantsRoles = holdsMemberships(def)
 	if members == nil || r.TenantColumn.Field == nil {
 		return r, nil
 	}

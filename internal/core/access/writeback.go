@@ -40,8 +40,25 @@ func PossibleMasks(request proto.Message) string {
 	return strings.Join(names, ",")
 }
 
-// occurrences counts the messages that have a field.
-type occurrences struct{ set, unset int }
+// occurrences has the values of a field in the messages that set it, and counts those that do not.
+type occurrences struct {
+	values []protoreflect.Value
+	unset  int
+}
+
+// losesValueOf reports whether earlier has a value that o has less often.
+func (o occurrences) losesValueOf(earlier occurrences) bool {
+	left := slices.Clone(o.values)
+	for _, value := range earlier.values {
+		i := slices.IndexFunc(left, value.Equal)
+		if i < 0 {
+			return true
+		}
+		left[i] = left[0]
+		left = left[1:]
+	}
+	return false
+}
 
 // countMaskable counts the fields at any depth of m for which masksAsUnset is true.
 func countMaskable(m proto.Message) map[protoreflect.FullName]occurrences {
@@ -54,7 +71,7 @@ func countMaskable(m proto.Message) map[protoreflect.FullName]occurrences {
 			}
 			n := counts[fd.FullName()]
 			if m.Has(fd) {
-				n.set++
+				n.values = append(n.values, m.Get(fd))
 			} else {
 				n.unset++
 			}
@@ -79,7 +96,7 @@ func (r *Rule) CheckNotErased(instance proto.Message, stored []byte, masks strin
 	suspects := strings.Split(masks, ",")
 	for _, name := range slices.Sorted(maps.Keys(after)) { // the error must be the same in every run
 		// Removing a whole element of a list, or adding one without the field, erases nothing by mistake.
-		erased := after[name].set < before[name].set && after[name].unset > before[name].unset
+		erased := after[name].unset > before[name].unset && after[name].losesValueOf(before[name])
 		if erased && slices.Contains(suspects, string(name)) {
 			return errAmbiguous(string(name.Name()), "send its real value or, to clear it, use a request without this field")
 		}

@@ -37,8 +37,9 @@ func (c *Command) Execute(call *modelapi.Call, out *modelapi.Effect) (abort *txn
 	if c.upserts {
 		return upsert(s, *call, out)
 	}
+	// When an added step runs depends on where the instances are, so it ignores the transaction's own changes.
 	if c.Name == txnstate.CommandAuthorize {
-		return s.authorize(call).apply(call, out)
+		return s.authorize(v, step, w.Committed).apply(call, out)
 	}
 	if call.Indexes != nil {
 		if abort = checkPhases(c, call); abort != nil {
@@ -65,6 +66,10 @@ func (c *Command) Execute(call *modelapi.Call, out *modelapi.Effect) (abort *txn
 		d := s.checkBefore(c, call)
 		if !d.stops() && c.Name == txn.CommandSchedule {
 			added, d = s.checkScheduled(call)
+		}
+		if d.refusal != nil && s.isNoLongerNeeded(c, call) {
+			out.Result = []byte{}
+			return nil
 		}
 		if d.stops() {
 			return d.apply(call, out)

@@ -23,7 +23,7 @@ func (s *Concern) mustSeeParent(call *modelapi.Call, parent string) bool {
 		if !txnstate.SameInstance(step, call.Step) || step.GetAccess() == rkcyv1.Access_ACCESS_READ {
 			return false
 		}
-		untrusted := canBeOwned && step.GetTrust() != rkcyv1.Trust_TRUST_FULL
+		untrusted := canBeOwned && !step.GetTrusted()
 		switch step.GetCommand() {
 		case txn.CommandCreate, txn.CommandUpdate, txn.CommandUpsert, txn.CommandEnsure:
 			return untrusted || step.GetAsCaller()

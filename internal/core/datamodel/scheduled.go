@@ -8,6 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -64,6 +65,9 @@ func newScheduled(call *modelapi.Call, in *rkcyv1.SchedulePayload) *rkcyv1.Trans
 	txnstate.SetCaller(t, txnstate.CallerOf(parent))
 	t.KeptRoles = txnstate.KeptRoles(v)
 	guardScheduled(call, t)
+	if masks := parent.GetHeaders()[txnctx.HeaderMasks]; masks != "" { // the call may have been copied from the request
+		t.Headers = map[string]string{txnctx.HeaderMasks: masks}
+	}
 	return t
 }
 

@@ -1,8 +1,6 @@
 package datamodel
 
 import (
-	"cmp"
-
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
@@ -42,7 +40,7 @@ func isGuarded(v *rkcyv1.Visit) bool { return v.GetTxn().GetGuarded() && !txnsta
 // guards reports whether the write rule applies to a step that changes an instance of the Concern, or its timers.
 func (s *Concern) guards(v *rkcyv1.Visit, step *rkcyv1.Step) bool {
 	isAdded := step.GetOwner() != ""
-	return isGuarded(v) && s.rule.Protects() && step.GetTrust() != rkcyv1.Trust_TRUST_FULL && !isAdded
+	return isGuarded(v) && s.rule.Protects() && !step.GetTrusted() && !isAdded
 }
 
 // writerAt is like callerAt, but always goes by the given instance. For a create, callerAt would take the tenant from the
@@ -61,12 +59,11 @@ func (s *Concern) checkBefore(c *Command, call *modelapi.Call) verdict {
 	switch {
 	case c.readOnly || c.Name == txnstate.CommandClaim || !s.guards(v, step):
 		return verdict{}
-	case c.Name == txn.CommandCreate: // it fails if the instance exists, whoever owns that
-		return verdict{}
-	case step.GetTrust() == rkcyv1.Trust_TRUST_AUTHORIZED:
-		return verdict{}
 	case c.Name == txn.CommandSchedule || c.Name == txn.CommandCancel:
 		return s.checkTimers(call)
+	case c.Name == txn.CommandCreate && w.Current.GetVersion() > 0:
+		// It will fail, whoever owns the instance. Under another's key it must fail as it would without one.
+		return s.checkAfter(call, s.rule.ImpliedBy(step.GetKey(), v.GetTxn().GetCallerName()))
 	}
 	if err := s.open(w, step.GetKey()); err != nil {
 		return verdict{refusal: err}
@@ -77,20 +74,7 @@ func (s *Concern) checkBefore(c *Command, call *modelapi.Call) verdict {
 // checkAfter applies the write rule to the instance that a command has produced, which is nil after a delete.
 func (s *Concern) checkAfter(call *modelapi.Call, after proto.Message) verdict {
 	v, step := call.Visit, call.Step
-	if !s.guards(v, step) {
-		return verdict{}
-	}
-	// A scheduled command may still run after its instance has changed hands, but must not use that to take it back.
-	if step.GetTrust() == rkcyv1.Trust_TRUST_AUTHORIZED {
-		before, _ := s.decode(call.Instance.Current, step.GetKey()) // cannot fail: the handler has just been given it
-		if !s.rule.ChangesHands(before, after) {
-			return verdict{}
-		}
-		if d := s.checkCurrent(v, step, before); d.stops() {
-			return d
-		}
-	}
-	if !s.rule.IsClaimed(after) {
+	if !s.guards(v, step) || !s.rule.IsClaimed(after) {
 		return verdict{}
 	}
 	caller, needs := s.writerAt(v, step, after)
@@ -119,13 +103,9 @@ func (s *Concern) refuse(caller txn.Caller, step *rkcyv1.Step, instance proto.Me
 	case s.rule.MayWrite(caller, level):
 		return nil
 	case level == access.None: // any other error would reveal that the hidden instance exists
-		return s.refuseAsMissing(step)
+		return txn.Errorf(errcode.NotFound, "%s%s", txn.AsError(s.missing(step.GetKey())).Message, remedy(step))
 	}
 	return txn.Errorf(errcode.PermissionDenied, "the caller may not change %s %q%s", s.Definition.Name, step.GetKey(), remedy(step))
-}
-
-func (s *Concern) refuseAsMissing(step *rkcyv1.Step) *txn.Error {
-	return txn.Errorf(errcode.NotFound, "%s%s", txn.AsError(s.missing(step.GetKey())).Message, remedy(step))
 }
 
 // remedy tells a developer which call has been refused, and how to allow it.
@@ -163,24 +143,4 @@ func (s *Concern) checkExternal(v *rkcyv1.Visit, step *rkcyv1.Step, stored *rkcy
 		caller.Role = txnstate.LastRole(v, needs.GetKey())
 	}
 	return s.refuse(caller, step, instance)
-}
-
-// lastKnown returns an instance as it is or, if the transaction has deleted it, as it was. It returns nil if there is neither.
-func (s *Concern) lastKnown(call *modelapi.Call) (proto.Message, *txn.Error) {
-	w := call.Instance
-	if w.Current.GetVersion() == 0 {
-		return s.decode(w.Committed, call.Step.GetKey())
-	}
-	err := s.open(w, call.Step.GetKey())
-	return w.Decoded, err
-}
-
-// checkTimers applies the write rule to a step that sets or cancels a timer. Its instance need not exist.
-func (s *Concern) checkTimers(call *modelapi.Call) verdict {
-	instance, err := s.lastKnown(call)
-	if err != nil {
-		return verdict{refusal: err}
-	}
-	implied := s.rule.ImpliedBy(call.Step.GetKey(), call.Visit.GetTxn().GetCallerName())
-	return s.checkCurrent(call.Visit, call.Step, cmp.Or(instance, implied))
 }

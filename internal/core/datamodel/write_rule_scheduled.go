@@ -1,14 +1,50 @@
 package datamodel
 
 import (
+	"cmp"
+	"slices"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// A scheduled command is authorized when it is scheduled, because by the time that it runs, its instance may have another
-// owner, and nobody waits for a refusal. See docs/design/write-rule.md#scheduled-calls.
+// This file applies the write rule to timers. See docs/design/write-rule.md#scheduled-calls.
+
+// checkTimers applies the write rule to a step that sets or cancels a timer. Its instance need not exist.
+func (s *Concern) checkTimers(call *modelapi.Call) verdict {
+	v, step, w := call.Visit, call.Step, call.Instance
+	last := w.Current
+	if last.GetVersion() == 0 { // the transaction may have deleted it
+		last = w.Committed
+	}
+	instance, err := s.decode(last, step.GetKey())
+	if err != nil {
+		return verdict{refusal: err}
+	}
+	if instance = cmp.Or(instance, s.rule.ImpliedBy(step.GetKey(), v.GetTxn().GetCallerName())); instance != nil {
+		return s.checkCurrent(v, step, instance)
+	}
+	return verdict{refusal: checkOrphanedTimer(call)}
+}
+
+// checkOrphanedTimer returns an error if a step would replace or cancel another caller's timer, whose instance does not exist.
+func checkOrphanedTimer(call *modelapi.Call) *txn.Error {
+	step := call.Step
+	in, _ := decodeSchedule(call) // if it is invalid, the command fails by itself
+	if in.GetName() == "" || step.GetNewKey() || indexOfCall(call, in.GetName()) >= 0 {
+		return nil
+	}
+	timers, err := call.Named.List()
+	caller := txnstate.SubmitterOf(call.Visit.GetTxn())
+	if !slices.ContainsFunc(timers, func(t txnstate.NamedCall) bool { return t.Name == in.GetName() && t.Quota != caller }) {
+		return err
+	}
+	return txn.Errorf(errcode.PermissionDenied, "another caller has set this timer of %s %q%s", step.GetConcern(), step.GetKey(), remedy(step))
+}
 
 // commandOf returns the command that a scheduled call makes, or nil if it calls one of the application's functions.
 func commandOf(scheduled *rkcyv1.Step) *rkcyv1.Step {
@@ -18,44 +54,8 @@ func commandOf(scheduled *rkcyv1.Step) *rkcyv1.Step {
 	return txnstate.DeliveryOf(&rkcyv1.Transaction{Call: scheduled}).GetCall()
 }
 
-// trustOf returns the trust with which a command runs if the given call of txn.CommandSchedule schedules it.
-func trustOf(call *modelapi.Call, command *rkcyv1.Step) rkcyv1.Trust {
-	if !isGuarded(call.Visit) || call.Step.GetTrustsScheduled() {
-		return rkcyv1.Trust_TRUST_FULL
-	}
-	// If there is no instance to check now, a stranger could create one before the command runs. It is checked then.
-	switch command.GetCommand() {
-	case txn.CommandCreate, txn.CommandUpsert, txn.CommandEnsure, txn.CommandSchedule, txn.CommandCancel:
-		return rkcyv1.Trust_TRUST_NONE
-	}
-	if txnstate.SameInstance(command, call.Step) && call.Instance.Current.GetVersion() == 0 {
-		return rkcyv1.Trust_TRUST_NONE
-	}
-	return rkcyv1.Trust_TRUST_AUTHORIZED
-}
-
-// guardScheduled subjects t, which the call schedules for an end user, to the write rule.
-func guardScheduled(call *modelapi.Call, t *rkcyv1.Transaction) {
-	command := commandOf(t.GetCall())
-	if command == nil { // a function is checked call by call when it runs
-		txnstate.Guard(t)
-		return
-	}
-	trust := trustOf(call, command)
-	isDelivery := command != t.GetCall()
-	switch {
-	case !call.Visit.GetTxn().GetGuarded():
-	case isDelivery && trust != rkcyv1.Trust_TRUST_NONE: // it changes no instance, so nothing is left to check
-	case isDelivery:
-		txnstate.Guard(t)
-	default:
-		command.Trust = trust
-		txnstate.Guard(t)
-	}
-}
-
-// checkScheduled applies the write rule to the command that a call of txn.CommandSchedule schedules. If that is on another
-// instance, it returns the step that checks it there.
+// checkScheduled applies the write rule to the command that a call of txn.CommandSchedule schedules, so that its caller
+// learns of a refusal. If the command is on another instance, it returns the step that checks it there.
 func (s *Concern) checkScheduled(call *modelapi.Call) (added *rkcyv1.Step, _ verdict) {
 	if !isGuarded(call.Visit) || call.Step.GetTrustsScheduled() {
 		return nil, verdict{}
@@ -65,32 +65,56 @@ func (s *Concern) checkScheduled(call *modelapi.Call) (added *rkcyv1.Step, _ ver
 		return nil, verdict{}
 	}
 	command := commandOf(in.GetCall())
-	if command == nil || s.Rules.Has(command.GetConcern()) && !s.Rules.Concern(command.GetConcern()).Protects() {
+	switch {
+	case command == nil, s.Rules.Has(command.GetConcern()) && !s.Rules.Concern(command.GetConcern()).Protects():
+		return nil, verdict{}
+	case command.GetCommand() == txn.CommandCreate, command.GetCommand() == txn.CommandEnsure: // they change no existing instance
 		return nil, verdict{}
 	}
 	check := &rkcyv1.Step{
 		Concern: command.GetConcern(), Key: command.GetKey(), Command: txnstate.CommandAuthorize,
-		Access: rkcyv1.Access_ACCESS_READ, Payload: []byte(command.GetCommand()), Trust: trustOf(call, command),
+		Access: rkcyv1.Access_ACCESS_READ, Payload: []byte(command.GetCommand()),
 		Owner: txnstate.OwnerOf(s.Definition.Name, call.Step.GetKey()),
 	}
-	if !txnstate.SameInstance(command, call.Step) {
-		return check, verdict{}
+	if txnstate.SameInstance(command, call.Step) {
+		return nil, s.authorize(call.Visit, check, call.Instance.Current)
 	}
-	inPlace := *call
-	inPlace.Step = check
-	return nil, s.authorize(&inPlace)
+	return check, verdict{}
 }
 
-// authorize implements txnstate.CommandAuthorize. The step has the trust with which the scheduled command will run.
-func (s *Concern) authorize(call *modelapi.Call) verdict {
-	step := call.Step
-	// A create changes no existing instance, and an ensure only reads one.
-	creates := string(step.GetPayload()) == txn.CommandCreate || string(step.GetPayload()) == txn.CommandEnsure
-	if creates || !s.rule.Protects() {
-		return verdict{}
+// authorize runs a step of txnstate.CommandAuthorize against a state of its instance.
+func (s *Concern) authorize(v *rkcyv1.Visit, step *rkcyv1.Step, stored *rkcyv1.Instance) verdict {
+	instance, err := s.decode(stored, step.GetKey())
+	if err != nil {
+		return verdict{refusal: err}
 	}
-	if step.GetTrust() == rkcyv1.Trust_TRUST_AUTHORIZED && call.Instance.Current.GetVersion() == 0 {
-		return verdict{refusal: s.refuseAsMissing(step)}
+	return s.checkCurrent(v, step, instance)
+}
+
+// guardScheduled subjects t, which the call schedules, to the write rule.
+func guardScheduled(call *modelapi.Call, t *rkcyv1.Transaction) {
+	switch command := commandOf(t.GetCall()); {
+	case command == nil: // a function, whose calls have their own marks
+		txnstate.Guard(t)
+	case command != t.GetCall(): // a delivery changes no instance, and has been checked already
+	case call.Visit.GetTxn().GetGuarded():
+		command.Trusted = call.Step.GetTrustsScheduled() || txnstate.Undoing(call.Visit)
+		txnstate.Guard(t)
 	}
-	return s.checkTimers(call)
+}
+
+// isNoLongerNeeded reports whether a call is a scheduled command that would leave its instance as it is. Such a command may
+// succeed although the instance has passed to someone else, as when a hold expires on a seat that another customer has by now.
+func (s *Concern) isNoLongerNeeded(c *Command, call *modelapi.Call) bool {
+	v, w, key := call.Visit, call.Instance, call.Step.GetKey()
+	if v.GetTxn().GetScheduled() == nil || v.GetTxn().GetCall().GetFunction() != "" || c.run == nil {
+		return false
+	}
+	before, _ := s.decode(w.Current, key)
+	if before == nil { // it is missing or damaged
+		return false
+	}
+	published := call.Arena.Messages()
+	after, _, err := s.call(s.Context(v, key, call.Config, published), v, c, w, codec.Clone(before), call.Step.GetPayload())
+	return err == nil && after != nil && len(*published) == 0 && codec.Equal(before, after)
 }

@@ -94,10 +94,10 @@ func listCalls(db Database, concern, key string) (calls []txnstate.NamedCall, _ 
 			}
 			switch id, _ := txnstate.IDFromBytes(t.GetId()); {
 			case t.GetScheduled().GetEndsWithInstance():
-				calls = append(calls, txnstate.NamedCall{Name: row.Name, Order: row.Order, Txn: t})
+				calls = append(calls, txnstate.NamedCall{Name: row.Name, Order: row.Order, Quota: txnstate.QuotaOf(t), Txn: t})
 				bytes += txnstate.CallBytes(t)
 			case row.Name != id.String(): // a call without a name has its id in that place
-				calls = append(calls, txnstate.NamedCall{Name: row.Name, Order: row.Order})
+				calls = append(calls, txnstate.NamedCall{Name: row.Name, Order: row.Order, Quota: txnstate.QuotaOf(t)})
 			}
 		}
 		if bytes > maxListedBytes {

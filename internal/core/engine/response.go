@@ -106,7 +106,7 @@ func (d *details) reduce(s *rkcyv1.Step, level detail) *rkcyv1.Step {
 		Concern: s.GetConcern(), Key: s.GetKey(), Command: s.GetCommand(), Access: s.GetAccess(), Function: s.GetFunction(),
 		Compensation: s.GetCompensation(), CompensateWithResult: s.GetCompensateWithResult(), Precondition: s.GetPrecondition(),
 		NewKey: s.GetNewKey(), External: s.GetExternal(), Owner: s.GetOwner(), Wait: s.GetWait(), Calls: s.GetCalls(),
-		AsCaller: s.GetAsCaller(), Trust: s.GetTrust(), TrustsScheduled: s.GetTrustsScheduled(),
+		AsCaller: s.GetAsCaller(), Trusted: s.GetTrusted(), TrustsScheduled: s.GetTrustsScheduled(),
 	}
 	if level == recorded {
 		d.step.OmittedPayloadBytes = uint32(len(s.GetPayload()))

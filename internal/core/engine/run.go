@@ -237,7 +237,7 @@ func (r *run) runUnit() txnfunc.Outcome {
 		s, unit := r.Arena().Step(), r.unit
 		s.Concern, s.Key, s.Command, s.Access = unit.GetConcern(), unit.GetKey(), unit.GetCommand(), unit.GetAccess()
 		s.NewKey, s.AsCaller = unit.GetNewKey(), unit.GetAsCaller()
-		s.Trust, s.TrustsScheduled = unit.GetTrust(), unit.GetTrustsScheduled()
+		s.Trusted, s.TrustsScheduled = unit.GetTrusted(), unit.GetTrustsScheduled()
 		s.Payload = r.unit.GetPayload()
 		// A unit has a result if its saga waits for the instance to change, and reads it again. The precondition
 		// applies only to the first read, since the awaited change would violate it.

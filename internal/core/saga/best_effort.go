@@ -25,7 +25,7 @@ func isBestEffort(p driver.Partition, t *timers.Timer) bool {
 // a busy destination has turned away together would all return together.
 func bestEffortPauseMs(o *rkcyimpl.External, t *timers.Timer) int64 {
 	failed := t.Call.GetFailed()
-	pauseMs := backoffMs(o, 2*(failed-1)) // it quadruples
+	pauseMs := backoffMs(o, 2*(failed-1))                             // it quadruples
 	jitter := crc32.ChecksumIEEE(fmt.Append(nil, failed, callKey(t))) // the driver must be deterministic
 	return pauseMs - int64(jitter)%max(pauseMs/2, 1)
 }

@@ -114,8 +114,8 @@ func schedulePayload(name string, s txn.Step, outlives bool) (*rkcyv1.SchedulePa
 	if err != nil {
 		return nil, errors.New(err.Message)
 	}
-	p.Call.Trust = rkcyv1.Trust_TRUST_NONE // see Step.trusts_scheduled
-	if payload != nil {                    // a replay must produce the same bytes
+	p.Call.Trusted = false // see Step.trusts_scheduled
+	if payload != nil {    // a replay must produce the same bytes
 		p.Call.Payload = codec.Canonical(payload.ProtoReflect().Type(), p.GetCall().GetPayload())
 	}
 	if s.IsExternal {
@@ -125,13 +125,18 @@ func schedulePayload(name string, s txn.Step, outlives bool) (*rkcyv1.SchedulePa
 	return p, nil
 }
 
+// scheduledCall is the payload of a step from txn.ScheduleCall.
+type scheduledCall interface {
+	ScheduledCall() (name string, call txn.Step, outlives bool)
+}
+
 // schedulesTrusted reports whether the payload of a txn.ScheduleCall has a step that is marked as trusted.
 func schedulesTrusted(payload any) bool {
-	scheduled, ok := payload.(interface{ ScheduledCall() (string, txn.Step) })
+	scheduled, ok := payload.(scheduledCall)
 	if !ok {
 		return false
 	}
-	_, call := scheduled.ScheduledCall()
+	_, call, _ := scheduled.ScheduledCall()
 	return call.Trusted
 }
 

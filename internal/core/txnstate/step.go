@@ -73,9 +73,7 @@ func (a *Arena) EncodeStep(out *rkcyv1.Step, s *txn.Step, saga bool) (payload pr
 func (a *Arena) encodeStep(out *rkcyv1.Step, s *txn.Step, saga, keepUnknown bool) (payload proto.Message, _ *txn.Error) {
 	out.Function, out.Concern, out.Key, out.Command = s.Function, s.Concern, s.Key, s.Command
 	out.Access, out.AsCaller, out.External = s.Access, s.AsCaller, s.IsExternal
-	if s.Trusted {
-		out.Trust = rkcyv1.Trust_TRUST_FULL
-	}
+	out.Trusted = s.Trusted
 	if s.Command == txn.CommandSchedule {
 		out.TrustsScheduled = schedulesTrusted(s.Payload)
 	}
@@ -137,9 +135,7 @@ func (a *Arena) encodePayload(m proto.Message, keepUnknown bool) (encoded proto.
 		return m, []byte{}, nil
 	case interface{ PayloadError() error }:
 		return nil, nil, special.PayloadError()
-	case interface {
-		ScheduledCall() (string, txn.Step, bool)
-	}:
+	case scheduledCall:
 		var err error
 		if m, err = schedulePayload(special.ScheduledCall()); err != nil {
 			return nil, nil, err
@@ -253,7 +249,7 @@ func StepSize(s *rkcyv1.Step) int {
 	if s.GetResult().GetTimeMs() != 0 {
 		n += timeBytes
 	}
-	if s.GetTrust() != rkcyv1.Trust_TRUST_NONE || s.GetTrustsScheduled() {
+	if s.GetTrusted() || s.GetTrustsScheduled() {
 		n += 6
 	}
 	if extra := len(s.GetCompensation()) + len(s.GetOwner()); extra > 0 {

@@ -70,6 +70,8 @@ type NamedCall struct {
 	Order CallOrder
 	// Txn is set only if the call has Scheduled.ends_with_instance. It must not be modified.
 	Txn *rkcyv1.Transaction
+	// Quota is the result of QuotaOf, which identifies the end user who has scheduled the call.
+	Quota string
 	// MayHaveEnded is set if the call is known only from a database that is behind.
 	MayHaveEnded bool
 }

@@ -212,59 +212,6 @@ func (Access) EnumDescriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{2}
 }
 
-// Trust says how much of the write rule a step is exempt from; see docs/design/write-rule.md.
-type Trust int32
-
-const (
-	Trust_TRUST_NONE Trust = 0
-	// The rule does not apply.
-	Trust_TRUST_FULL Trust = 1
-	// The caller could write the instance when it scheduled the command. The rule applies only if the command gives the
-	// instance another owner or tenant.
-	Trust_TRUST_AUTHORIZED Trust = 2
-)
-
-// Enum value maps for Trust.
-var (
-	Trust_name = map[int32]string{
-		0: "TRUST_NONE",
-		1: "TRUST_FULL",
-		2: "TRUST_AUTHORIZED",
-	}
-	Trust_value = map[string]int32{
-		"TRUST_NONE":       0,
-		"TRUST_FULL":       1,
-		"TRUST_AUTHORIZED": 2,
-	}
-)
-
-func (x Trust) Enum() *Trust {
-	p := new(Trust)
-	*p = x
-	return p
-}
-
-func (x Trust) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (Trust) Descriptor() protoreflect.EnumDescriptor {
-	return file_rkcy_v1_txn_proto_enumTypes[3].Descriptor()
-}
-
-func (Trust) Type() protoreflect.EnumType {
-	return &file_rkcy_v1_txn_proto_enumTypes[3]
-}
-
-func (x Trust) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use Trust.Descriptor instead.
-func (Trust) EnumDescriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{3}
-}
-
 // LiveRun is the reason for which a transaction reports its reads.
 type LiveRun int32
 
@@ -309,11 +256,11 @@ func (x LiveRun) String() string {
 }
 
 func (LiveRun) Descriptor() protoreflect.EnumDescriptor {
-	return file_rkcy_v1_txn_proto_enumTypes[4].Descriptor()
+	return file_rkcy_v1_txn_proto_enumTypes[3].Descriptor()
 }
 
 func (LiveRun) Type() protoreflect.EnumType {
-	return &file_rkcy_v1_txn_proto_enumTypes[4]
+	return &file_rkcy_v1_txn_proto_enumTypes[3]
 }
 
 func (x LiveRun) Number() protoreflect.EnumNumber {
@@ -322,7 +269,7 @@ func (x LiveRun) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LiveRun.Descriptor instead.
 func (LiveRun) EnumDescriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{4}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{3}
 }
 
 // Origin relates a change to the instance that had the same key before it.
@@ -362,11 +309,11 @@ func (x Origin) String() string {
 }
 
 func (Origin) Descriptor() protoreflect.EnumDescriptor {
-	return file_rkcy_v1_txn_proto_enumTypes[5].Descriptor()
+	return file_rkcy_v1_txn_proto_enumTypes[4].Descriptor()
 }
 
 func (Origin) Type() protoreflect.EnumType {
-	return &file_rkcy_v1_txn_proto_enumTypes[5]
+	return &file_rkcy_v1_txn_proto_enumTypes[4]
 }
 
 func (x Origin) Number() protoreflect.EnumNumber {
@@ -375,7 +322,7 @@ func (x Origin) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Origin.Descriptor instead.
 func (Origin) EnumDescriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{5}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{4}
 }
 
 // Disposition describes what happened to the transaction of a dead letter, and so determines
@@ -439,11 +386,11 @@ func (x Disposition) String() string {
 }
 
 func (Disposition) Descriptor() protoreflect.EnumDescriptor {
-	return file_rkcy_v1_txn_proto_enumTypes[6].Descriptor()
+	return file_rkcy_v1_txn_proto_enumTypes[5].Descriptor()
 }
 
 func (Disposition) Type() protoreflect.EnumType {
-	return &file_rkcy_v1_txn_proto_enumTypes[6]
+	return &file_rkcy_v1_txn_proto_enumTypes[5]
 }
 
 func (x Disposition) Number() protoreflect.EnumNumber {
@@ -452,7 +399,7 @@ func (x Disposition) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Disposition.Descriptor instead.
 func (Disposition) EnumDescriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{6}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{5}
 }
 
 // Error describes why a transaction or a request failed.
@@ -558,7 +505,8 @@ type Step struct {
 	AsCaller bool `protobuf:"varint,16,opt,name=as_caller,json=asCaller,proto3" json:"as_caller,omitempty"`
 	// In an outcome record, the size of a payload that was too large to be kept.
 	OmittedPayloadBytes uint32 `protobuf:"varint,17,opt,name=omitted_payload_bytes,json=omittedPayloadBytes,proto3" json:"omitted_payload_bytes,omitempty"`
-	Trust               Trust  `protobuf:"varint,60,opt,name=trust,proto3,enum=rkcy.v1.Trust" json:"trust,omitempty"`
+	// The write rule does not apply; see docs/design/write-rule.md.
+	Trusted bool `protobuf:"varint,60,opt,name=trusted,proto3" json:"trusted,omitempty"`
 	// The step schedules a command that is trusted. This is not a part of the payload, so that a saga that is waiting replays
 	// unchanged when a release adds the mark.
 	TrustsScheduled bool `protobuf:"varint,61,opt,name=trusts_scheduled,json=trustsScheduled,proto3" json:"trusts_scheduled,omitempty"`
@@ -715,11 +663,11 @@ func (x *Step) GetOmittedPayloadBytes() uint32 {
 	return 0
 }
 
-func (x *Step) GetTrust() Trust {
+func (x *Step) GetTrusted() bool {
 	if x != nil {
-		return x.Trust
+		return x.Trusted
 	}
-	return Trust_TRUST_NONE
+	return false
 }
 
 func (x *Step) GetTrustsScheduled() bool {
@@ -6281,7 +6229,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\adetails\x18\x03 \x03(\v2\x1b.rkcy.v1.Error.DetailsEntryR\adetails\x1a:\n" +
 	"\fDetailsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa2\x05\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x96\x05\n" +
 	"\x04Step\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +
@@ -6300,8 +6248,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x04wait\x18\x0e \x01(\v2\r.rkcy.v1.WaitR\x04wait\x12#\n" +
 	"\x05calls\x18\x0f \x03(\v2\r.rkcy.v1.StepR\x05calls\x12\x1b\n" +
 	"\tas_caller\x18\x10 \x01(\bR\basCaller\x122\n" +
-	"\x15omitted_payload_bytes\x18\x11 \x01(\rR\x13omittedPayloadBytes\x12$\n" +
-	"\x05trust\x18< \x01(\x0e2\x0e.rkcy.v1.TrustR\x05trust\x12)\n" +
+	"\x15omitted_payload_bytes\x18\x11 \x01(\rR\x13omittedPayloadBytes\x12\x18\n" +
+	"\atrusted\x18< \x01(\bR\atrusted\x12)\n" +
 	"\x10trusts_scheduled\x18= \x01(\bR\x0ftrustsScheduled\"B\n" +
 	"\x04Wait\x12\x1f\n" +
 	"\vduration_ms\x18\x01 \x01(\x03R\n" +
@@ -6777,13 +6725,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06Access\x12\x10\n" +
 	"\fACCESS_WRITE\x10\x00\x12\x0f\n" +
 	"\vACCESS_READ\x10\x01\x12\x0f\n" +
-	"\vACCESS_NONE\x10\x02*=\n" +
-	"\x05Trust\x12\x0e\n" +
-	"\n" +
-	"TRUST_NONE\x10\x00\x12\x0e\n" +
-	"\n" +
-	"TRUST_FULL\x10\x01\x12\x14\n" +
-	"\x10TRUST_AUTHORIZED\x10\x02*k\n" +
+	"\vACCESS_NONE\x10\x02*k\n" +
 	"\aLiveRun\x12\x11\n" +
 	"\rLIVE_RUN_NONE\x10\x00\x12\x12\n" +
 	"\x0eLIVE_RUN_FIRST\x10\x01\x12\x12\n" +
@@ -6817,194 +6759,192 @@ func file_rkcy_v1_txn_proto_rawDescGZIP() []byte {
 	return file_rkcy_v1_txn_proto_rawDescData
 }
 
-var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
+var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
 var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
 var file_rkcy_v1_txn_proto_goTypes = []any{
 	(Code)(0),                  // 0: rkcy.v1.Code
 	(Mode)(0),                  // 1: rkcy.v1.Mode
 	(Access)(0),                // 2: rkcy.v1.Access
-	(Trust)(0),                 // 3: rkcy.v1.Trust
-	(LiveRun)(0),               // 4: rkcy.v1.LiveRun
-	(Origin)(0),                // 5: rkcy.v1.Origin
-	(Disposition)(0),           // 6: rkcy.v1.Disposition
-	(*Error)(nil),              // 7: rkcy.v1.Error
-	(*Step)(nil),               // 8: rkcy.v1.Step
-	(*Wait)(nil),               // 9: rkcy.v1.Wait
-	(*StepList)(nil),           // 10: rkcy.v1.StepList
-	(*ResultList)(nil),         // 11: rkcy.v1.ResultList
-	(*Precondition)(nil),       // 12: rkcy.v1.Precondition
-	(*ReplyTo)(nil),            // 13: rkcy.v1.ReplyTo
-	(*Transaction)(nil),        // 14: rkcy.v1.Transaction
-	(*ReadSet)(nil),            // 15: rkcy.v1.ReadSet
-	(*RoleCheck)(nil),          // 16: rkcy.v1.RoleCheck
-	(*KeptRole)(nil),           // 17: rkcy.v1.KeptRole
-	(*Scheduled)(nil),          // 18: rkcy.v1.Scheduled
-	(*SchedulePayload)(nil),    // 19: rkcy.v1.SchedulePayload
-	(*CallChange)(nil),         // 20: rkcy.v1.CallChange
-	(*Idempotency)(nil),        // 21: rkcy.v1.Idempotency
-	(*RedriveAttempt)(nil),     // 22: rkcy.v1.RedriveAttempt
-	(*StepResult)(nil),         // 23: rkcy.v1.StepResult
-	(*Participant)(nil),        // 24: rkcy.v1.Participant
-	(*Visit)(nil),              // 25: rkcy.v1.Visit
-	(*Saga)(nil),               // 26: rkcy.v1.Saga
-	(*SentMarker)(nil),         // 27: rkcy.v1.SentMarker
-	(*Cancel)(nil),             // 28: rkcy.v1.Cancel
-	(*Retry)(nil),              // 29: rkcy.v1.Retry
-	(*Outcome)(nil),            // 30: rkcy.v1.Outcome
-	(*Marker)(nil),             // 31: rkcy.v1.Marker
-	(*ProcessRecord)(nil),      // 32: rkcy.v1.ProcessRecord
-	(*LocalVisit)(nil),         // 33: rkcy.v1.LocalVisit
-	(*End)(nil),                // 34: rkcy.v1.End
-	(*PositionRequest)(nil),    // 35: rkcy.v1.PositionRequest
-	(*Barrier)(nil),            // 36: rkcy.v1.Barrier
-	(*AggregatedRecord)(nil),   // 37: rkcy.v1.AggregatedRecord
-	(*InnerRecord)(nil),        // 38: rkcy.v1.InnerRecord
-	(*RecordHeader)(nil),       // 39: rkcy.v1.RecordHeader
-	(*Commit)(nil),             // 40: rkcy.v1.Commit
-	(*CommittedPartition)(nil), // 41: rkcy.v1.CommittedPartition
-	(*CommittedRecord)(nil),    // 42: rkcy.v1.CommittedRecord
-	(*Snapshot)(nil),           // 43: rkcy.v1.Snapshot
-	(*Received)(nil),           // 44: rkcy.v1.Received
-	(*MessageStream)(nil),      // 45: rkcy.v1.MessageStream
-	(*RequestSet)(nil),         // 46: rkcy.v1.RequestSet
-	(*Instance)(nil),           // 47: rkcy.v1.Instance
-	(*Lock)(nil),               // 48: rkcy.v1.Lock
-	(*Event)(nil),              // 49: rkcy.v1.Event
-	(*SuspendedVisit)(nil),     // 50: rkcy.v1.SuspendedVisit
-	(*CallState)(nil),          // 51: rkcy.v1.CallState
-	(*Delivery)(nil),           // 52: rkcy.v1.Delivery
-	(*IdempotencyRecord)(nil),  // 53: rkcy.v1.IdempotencyRecord
-	(*OutcomeBlock)(nil),       // 54: rkcy.v1.OutcomeBlock
-	(*IdempotencyBounds)(nil),  // 55: rkcy.v1.IdempotencyBounds
-	(*WaitingRetry)(nil),       // 56: rkcy.v1.WaitingRetry
-	(*StateRecord)(nil),        // 57: rkcy.v1.StateRecord
-	(*CallCursor)(nil),         // 58: rkcy.v1.CallCursor
-	(*Checkpoint)(nil),         // 59: rkcy.v1.Checkpoint
-	(*PoisonCandidate)(nil),    // 60: rkcy.v1.PoisonCandidate
-	(*Deferred)(nil),           // 61: rkcy.v1.Deferred
-	(*Response)(nil),           // 62: rkcy.v1.Response
-	(*FlowControl)(nil),        // 63: rkcy.v1.FlowControl
-	(*Throttle)(nil),           // 64: rkcy.v1.Throttle
-	(*CachedInstance)(nil),     // 65: rkcy.v1.CachedInstance
-	(*DeadLetter)(nil),         // 66: rkcy.v1.DeadLetter
-	(*Redrive)(nil),            // 67: rkcy.v1.Redrive
-	(*UpdatePayload)(nil),      // 68: rkcy.v1.UpdatePayload
-	(*RepairPayload)(nil),      // 69: rkcy.v1.RepairPayload
-	(*Empty)(nil),              // 70: rkcy.v1.Empty
-	nil,                        // 71: rkcy.v1.Error.DetailsEntry
-	nil,                        // 72: rkcy.v1.Transaction.HeadersEntry
-	nil,                        // 73: rkcy.v1.RoleCheck.SharersEntry
+	(LiveRun)(0),               // 3: rkcy.v1.LiveRun
+	(Origin)(0),                // 4: rkcy.v1.Origin
+	(Disposition)(0),           // 5: rkcy.v1.Disposition
+	(*Error)(nil),              // 6: rkcy.v1.Error
+	(*Step)(nil),               // 7: rkcy.v1.Step
+	(*Wait)(nil),               // 8: rkcy.v1.Wait
+	(*StepList)(nil),           // 9: rkcy.v1.StepList
+	(*ResultList)(nil),         // 10: rkcy.v1.ResultList
+	(*Precondition)(nil),       // 11: rkcy.v1.Precondition
+	(*ReplyTo)(nil),            // 12: rkcy.v1.ReplyTo
+	(*Transaction)(nil),        // 13: rkcy.v1.Transaction
+	(*ReadSet)(nil),            // 14: rkcy.v1.ReadSet
+	(*RoleCheck)(nil),          // 15: rkcy.v1.RoleCheck
+	(*KeptRole)(nil),           // 16: rkcy.v1.KeptRole
+	(*Scheduled)(nil),          // 17: rkcy.v1.Scheduled
+	(*SchedulePayload)(nil),    // 18: rkcy.v1.SchedulePayload
+	(*CallChange)(nil),         // 19: rkcy.v1.CallChange
+	(*Idempotency)(nil),        // 20: rkcy.v1.Idempotency
+	(*RedriveAttempt)(nil),     // 21: rkcy.v1.RedriveAttempt
+	(*StepResult)(nil),         // 22: rkcy.v1.StepResult
+	(*Participant)(nil),        // 23: rkcy.v1.Participant
+	(*Visit)(nil),              // 24: rkcy.v1.Visit
+	(*Saga)(nil),               // 25: rkcy.v1.Saga
+	(*SentMarker)(nil),         // 26: rkcy.v1.SentMarker
+	(*Cancel)(nil),             // 27: rkcy.v1.Cancel
+	(*Retry)(nil),              // 28: rkcy.v1.Retry
+	(*Outcome)(nil),            // 29: rkcy.v1.Outcome
+	(*Marker)(nil),             // 30: rkcy.v1.Marker
+	(*ProcessRecord)(nil),      // 31: rkcy.v1.ProcessRecord
+	(*LocalVisit)(nil),         // 32: rkcy.v1.LocalVisit
+	(*End)(nil),                // 33: rkcy.v1.End
+	(*PositionRequest)(nil),    // 34: rkcy.v1.PositionRequest
+	(*Barrier)(nil),            // 35: rkcy.v1.Barrier
+	(*AggregatedRecord)(nil),   // 36: rkcy.v1.AggregatedRecord
+	(*InnerRecord)(nil),        // 37: rkcy.v1.InnerRecord
+	(*RecordHeader)(nil),       // 38: rkcy.v1.RecordHeader
+	(*Commit)(nil),             // 39: rkcy.v1.Commit
+	(*CommittedPartition)(nil), // 40: rkcy.v1.CommittedPartition
+	(*CommittedRecord)(nil),    // 41: rkcy.v1.CommittedRecord
+	(*Snapshot)(nil),           // 42: rkcy.v1.Snapshot
+	(*Received)(nil),           // 43: rkcy.v1.Received
+	(*MessageStream)(nil),      // 44: rkcy.v1.MessageStream
+	(*RequestSet)(nil),         // 45: rkcy.v1.RequestSet
+	(*Instance)(nil),           // 46: rkcy.v1.Instance
+	(*Lock)(nil),               // 47: rkcy.v1.Lock
+	(*Event)(nil),              // 48: rkcy.v1.Event
+	(*SuspendedVisit)(nil),     // 49: rkcy.v1.SuspendedVisit
+	(*CallState)(nil),          // 50: rkcy.v1.CallState
+	(*Delivery)(nil),           // 51: rkcy.v1.Delivery
+	(*IdempotencyRecord)(nil),  // 52: rkcy.v1.IdempotencyRecord
+	(*OutcomeBlock)(nil),       // 53: rkcy.v1.OutcomeBlock
+	(*IdempotencyBounds)(nil),  // 54: rkcy.v1.IdempotencyBounds
+	(*WaitingRetry)(nil),       // 55: rkcy.v1.WaitingRetry
+	(*StateRecord)(nil),        // 56: rkcy.v1.StateRecord
+	(*CallCursor)(nil),         // 57: rkcy.v1.CallCursor
+	(*Checkpoint)(nil),         // 58: rkcy.v1.Checkpoint
+	(*PoisonCandidate)(nil),    // 59: rkcy.v1.PoisonCandidate
+	(*Deferred)(nil),           // 60: rkcy.v1.Deferred
+	(*Response)(nil),           // 61: rkcy.v1.Response
+	(*FlowControl)(nil),        // 62: rkcy.v1.FlowControl
+	(*Throttle)(nil),           // 63: rkcy.v1.Throttle
+	(*CachedInstance)(nil),     // 64: rkcy.v1.CachedInstance
+	(*DeadLetter)(nil),         // 65: rkcy.v1.DeadLetter
+	(*Redrive)(nil),            // 66: rkcy.v1.Redrive
+	(*UpdatePayload)(nil),      // 67: rkcy.v1.UpdatePayload
+	(*RepairPayload)(nil),      // 68: rkcy.v1.RepairPayload
+	(*Empty)(nil),              // 69: rkcy.v1.Empty
+	nil,                        // 70: rkcy.v1.Error.DetailsEntry
+	nil,                        // 71: rkcy.v1.Transaction.HeadersEntry
+	nil,                        // 72: rkcy.v1.RoleCheck.SharersEntry
 }
 var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	0,   // 0: rkcy.v1.Error.code:type_name -> rkcy.v1.Code
-	71,  // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
+	70,  // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
 	2,   // 2: rkcy.v1.Step.access:type_name -> rkcy.v1.Access
-	23,  // 3: rkcy.v1.Step.result:type_name -> rkcy.v1.StepResult
-	12,  // 4: rkcy.v1.Step.precondition:type_name -> rkcy.v1.Precondition
-	9,   // 5: rkcy.v1.Step.wait:type_name -> rkcy.v1.Wait
-	8,   // 6: rkcy.v1.Step.calls:type_name -> rkcy.v1.Step
-	3,   // 7: rkcy.v1.Step.trust:type_name -> rkcy.v1.Trust
-	8,   // 8: rkcy.v1.StepList.steps:type_name -> rkcy.v1.Step
-	23,  // 9: rkcy.v1.ResultList.results:type_name -> rkcy.v1.StepResult
-	1,   // 10: rkcy.v1.Transaction.mode:type_name -> rkcy.v1.Mode
-	13,  // 11: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
-	8,   // 12: rkcy.v1.Transaction.call:type_name -> rkcy.v1.Step
-	72,  // 13: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
-	21,  // 14: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
-	18,  // 15: rkcy.v1.Transaction.scheduled:type_name -> rkcy.v1.Scheduled
-	17,  // 16: rkcy.v1.Transaction.kept_roles:type_name -> rkcy.v1.KeptRole
-	4,   // 17: rkcy.v1.Transaction.live:type_name -> rkcy.v1.LiveRun
-	16,  // 18: rkcy.v1.ReadSet.roles:type_name -> rkcy.v1.RoleCheck
-	73,  // 19: rkcy.v1.RoleCheck.sharers:type_name -> rkcy.v1.RoleCheck.SharersEntry
-	7,   // 20: rkcy.v1.Scheduled.failure:type_name -> rkcy.v1.Error
-	8,   // 21: rkcy.v1.SchedulePayload.call:type_name -> rkcy.v1.Step
-	24,  // 22: rkcy.v1.Idempotency.coordinator:type_name -> rkcy.v1.Participant
-	22,  // 23: rkcy.v1.Idempotency.redrive:type_name -> rkcy.v1.RedriveAttempt
-	7,   // 24: rkcy.v1.StepResult.error:type_name -> rkcy.v1.Error
-	51,  // 25: rkcy.v1.StepResult.retry:type_name -> rkcy.v1.CallState
-	20,  // 26: rkcy.v1.StepResult.cancelled:type_name -> rkcy.v1.CallChange
-	14,  // 27: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
-	8,   // 28: rkcy.v1.Visit.steps:type_name -> rkcy.v1.Step
-	24,  // 29: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
-	26,  // 30: rkcy.v1.Visit.saga:type_name -> rkcy.v1.Saga
-	8,   // 31: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
-	8,   // 32: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
-	8,   // 33: rkcy.v1.Visit.upgrades:type_name -> rkcy.v1.Step
-	8,   // 34: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
-	24,  // 35: rkcy.v1.Visit.turns:type_name -> rkcy.v1.Participant
-	15,  // 36: rkcy.v1.Visit.reads:type_name -> rkcy.v1.ReadSet
-	8,   // 37: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
-	7,   // 38: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
-	27,  // 39: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
-	0,   // 40: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
-	24,  // 41: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
-	31,  // 42: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
-	62,  // 43: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
-	27,  // 44: rkcy.v1.Outcome.markers:type_name -> rkcy.v1.SentMarker
-	25,  // 45: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
-	31,  // 46: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
-	30,  // 47: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
-	28,  // 48: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
-	29,  // 49: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
-	35,  // 50: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
-	36,  // 51: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
-	34,  // 52: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
-	33,  // 53: rkcy.v1.ProcessRecord.local_visit:type_name -> rkcy.v1.LocalVisit
-	13,  // 54: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
-	38,  // 55: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
-	39,  // 56: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
-	41,  // 57: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
-	42,  // 58: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
-	42,  // 59: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
-	42,  // 60: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
-	42,  // 61: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
-	39,  // 62: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
-	45,  // 63: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
-	46,  // 64: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
-	2,   // 65: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
-	47,  // 66: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
-	49,  // 67: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
-	5,   // 68: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
-	20,  // 69: rkcy.v1.Lock.calls:type_name -> rkcy.v1.CallChange
-	25,  // 70: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
-	2,   // 71: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
-	51,  // 72: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
-	62,  // 73: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
-	8,   // 74: rkcy.v1.Delivery.call:type_name -> rkcy.v1.Step
-	51,  // 75: rkcy.v1.Delivery.retry:type_name -> rkcy.v1.CallState
-	62,  // 76: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
-	56,  // 77: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
-	55,  // 78: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
-	13,  // 79: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
-	48,  // 80: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
-	50,  // 81: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
-	53,  // 82: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
-	28,  // 83: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
-	44,  // 84: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
-	43,  // 85: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	61,  // 86: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
-	59,  // 87: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
-	55,  // 88: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
-	58,  // 89: rkcy.v1.StateRecord.call_cursor:type_name -> rkcy.v1.CallCursor
-	60,  // 90: rkcy.v1.Checkpoint.poison_candidates:type_name -> rkcy.v1.PoisonCandidate
-	7,   // 91: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
-	24,  // 92: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	65,  // 93: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
-	31,  // 94: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
-	64,  // 95: rkcy.v1.Response.throttle:type_name -> rkcy.v1.Throttle
-	63,  // 96: rkcy.v1.Response.flow_control:type_name -> rkcy.v1.FlowControl
-	15,  // 97: rkcy.v1.Response.reads:type_name -> rkcy.v1.ReadSet
-	6,   // 98: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
-	14,  // 99: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
-	67,  // 100: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
-	22,  // 101: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
-	47,  // 102: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
-	47,  // 103: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
-	104, // [104:104] is the sub-list for method output_type
-	104, // [104:104] is the sub-list for method input_type
-	104, // [104:104] is the sub-list for extension type_name
-	104, // [104:104] is the sub-list for extension extendee
-	0,   // [0:104] is the sub-list for field type_name
+	22,  // 3: rkcy.v1.Step.result:type_name -> rkcy.v1.StepResult
+	11,  // 4: rkcy.v1.Step.precondition:type_name -> rkcy.v1.Precondition
+	8,   // 5: rkcy.v1.Step.wait:type_name -> rkcy.v1.Wait
+	7,   // 6: rkcy.v1.Step.calls:type_name -> rkcy.v1.Step
+	7,   // 7: rkcy.v1.StepList.steps:type_name -> rkcy.v1.Step
+	22,  // 8: rkcy.v1.ResultList.results:type_name -> rkcy.v1.StepResult
+	1,   // 9: rkcy.v1.Transaction.mode:type_name -> rkcy.v1.Mode
+	12,  // 10: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
+	7,   // 11: rkcy.v1.Transaction.call:type_name -> rkcy.v1.Step
+	71,  // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
+	20,  // 13: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
+	17,  // 14: rkcy.v1.Transaction.scheduled:type_name -> rkcy.v1.Scheduled
+	16,  // 15: rkcy.v1.Transaction.kept_roles:type_name -> rkcy.v1.KeptRole
+	3,   // 16: rkcy.v1.Transaction.live:type_name -> rkcy.v1.LiveRun
+	15,  // 17: rkcy.v1.ReadSet.roles:type_name -> rkcy.v1.RoleCheck
+	72,  // 18: rkcy.v1.RoleCheck.sharers:type_name -> rkcy.v1.RoleCheck.SharersEntry
+	6,   // 19: rkcy.v1.Scheduled.failure:type_name -> rkcy.v1.Error
+	7,   // 20: rkcy.v1.SchedulePayload.call:type_name -> rkcy.v1.Step
+	23,  // 21: rkcy.v1.Idempotency.coordinator:type_name -> rkcy.v1.Participant
+	21,  // 22: rkcy.v1.Idempotency.redrive:type_name -> rkcy.v1.RedriveAttempt
+	6,   // 23: rkcy.v1.StepResult.error:type_name -> rkcy.v1.Error
+	50,  // 24: rkcy.v1.StepResult.retry:type_name -> rkcy.v1.CallState
+	19,  // 25: rkcy.v1.StepResult.cancelled:type_name -> rkcy.v1.CallChange
+	13,  // 26: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
+	7,   // 27: rkcy.v1.Visit.steps:type_name -> rkcy.v1.Step
+	23,  // 28: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
+	25,  // 29: rkcy.v1.Visit.saga:type_name -> rkcy.v1.Saga
+	7,   // 30: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
+	7,   // 31: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
+	7,   // 32: rkcy.v1.Visit.upgrades:type_name -> rkcy.v1.Step
+	7,   // 33: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
+	23,  // 34: rkcy.v1.Visit.turns:type_name -> rkcy.v1.Participant
+	14,  // 35: rkcy.v1.Visit.reads:type_name -> rkcy.v1.ReadSet
+	7,   // 36: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
+	6,   // 37: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
+	26,  // 38: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
+	0,   // 39: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
+	23,  // 40: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
+	30,  // 41: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
+	61,  // 42: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
+	26,  // 43: rkcy.v1.Outcome.markers:type_name -> rkcy.v1.SentMarker
+	24,  // 44: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
+	30,  // 45: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
+	29,  // 46: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
+	27,  // 47: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
+	28,  // 48: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
+	34,  // 49: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
+	35,  // 50: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
+	33,  // 51: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
+	32,  // 52: rkcy.v1.ProcessRecord.local_visit:type_name -> rkcy.v1.LocalVisit
+	12,  // 53: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
+	37,  // 54: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
+	38,  // 55: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
+	40,  // 56: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
+	41,  // 57: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
+	41,  // 58: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
+	41,  // 59: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
+	41,  // 60: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
+	38,  // 61: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
+	44,  // 62: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
+	45,  // 63: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
+	2,   // 64: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
+	46,  // 65: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
+	48,  // 66: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
+	4,   // 67: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
+	19,  // 68: rkcy.v1.Lock.calls:type_name -> rkcy.v1.CallChange
+	24,  // 69: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
+	2,   // 70: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
+	50,  // 71: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
+	61,  // 72: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
+	7,   // 73: rkcy.v1.Delivery.call:type_name -> rkcy.v1.Step
+	50,  // 74: rkcy.v1.Delivery.retry:type_name -> rkcy.v1.CallState
+	61,  // 75: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
+	55,  // 76: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
+	54,  // 77: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
+	12,  // 78: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
+	47,  // 79: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
+	49,  // 80: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
+	52,  // 81: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
+	27,  // 82: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
+	43,  // 83: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
+	42,  // 84: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
+	60,  // 85: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
+	58,  // 86: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
+	54,  // 87: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
+	57,  // 88: rkcy.v1.StateRecord.call_cursor:type_name -> rkcy.v1.CallCursor
+	59,  // 89: rkcy.v1.Checkpoint.poison_candidates:type_name -> rkcy.v1.PoisonCandidate
+	6,   // 90: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
+	23,  // 91: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
+	64,  // 92: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
+	30,  // 93: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
+	63,  // 94: rkcy.v1.Response.throttle:type_name -> rkcy.v1.Throttle
+	62,  // 95: rkcy.v1.Response.flow_control:type_name -> rkcy.v1.FlowControl
+	14,  // 96: rkcy.v1.Response.reads:type_name -> rkcy.v1.ReadSet
+	5,   // 97: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
+	13,  // 98: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
+	66,  // 99: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
+	21,  // 100: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
+	46,  // 101: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
+	46,  // 102: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
+	103, // [103:103] is the sub-list for method output_type
+	103, // [103:103] is the sub-list for method input_type
+	103, // [103:103] is the sub-list for extension type_name
+	103, // [103:103] is the sub-list for extension extendee
+	0,   // [0:103] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }
@@ -7047,7 +6987,7 @@ func file_rkcy_v1_txn_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_txn_proto_rawDesc), len(file_rkcy_v1_txn_proto_rawDesc)),
-			NumEnums:      7,
+			NumEnums:      6,
 			NumMessages:   67,
 			NumExtensions: 0,
 			NumServices:   0,

@@ -64,7 +64,7 @@ func (m *Step) CloneVT() *Step {
 	r.Wait = m.Wait.CloneVT()
 	r.AsCaller = m.AsCaller
 	r.OmittedPayloadBytes = m.OmittedPayloadBytes
-	r.Trust = m.Trust
+	r.Trusted = m.Trusted
 	r.TrustsScheduled = m.TrustsScheduled
 	if rhs := m.Payload; rhs != nil {
 		tmpBytes := make([]byte, len(rhs))
@@ -2106,7 +2106,7 @@ func (this *Step) EqualVT(that *Step) bool {
 	if this.OmittedPayloadBytes != that.OmittedPayloadBytes {
 		return false
 	}
-	if this.Trust != that.Trust {
+	if this.Trusted != that.Trusted {
 		return false
 	}
 	if this.TrustsScheduled != that.TrustsScheduled {
@@ -5212,8 +5212,13 @@ func (m *Step) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0xe8
 	}
-	if m.Trust != 0 {
-		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Trust))
+	if m.Trusted {
+		i--
+		if m.Trusted {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
 		i--
 		dAtA[i] = 0x3
 		i--
@@ -10550,8 +10555,8 @@ func (m *Step) SizeVT() (n int) {
 	if m.OmittedPayloadBytes != 0 {
 		n += 2 + protohelpers.SizeOfVarint(uint64(m.OmittedPayloadBytes))
 	}
-	if m.Trust != 0 {
-		n += 2 + protohelpers.SizeOfVarint(uint64(m.Trust))
+	if m.Trusted {
+		n += 3
 	}
 	if m.TrustsScheduled {
 		n += 3
@@ -13426,9 +13431,9 @@ func (m *Step) UnmarshalVT(dAtA []byte) error {
 			}
 		case 60:
 			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Trust", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field Trusted", wireType)
 			}
-			m.Trust = 0
+			var v int
 			for shift := uint(0); ; shift += 7 {
 				if shift >= 64 {
 					return protohelpers.ErrIntOverflow
@@ -13438,11 +13443,12 @@ func (m *Step) UnmarshalVT(dAtA []byte) error {
 				}
 				b := dAtA[iNdEx]
 				iNdEx++
-				m.Trust |= Trust(b&0x7F) << shift
+				v |= int(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}
 			}
+			m.Trusted = bool(v != 0)
 		case 61:
 			if wireType != 0 {
 				return fmt.Errorf("proto: wrong wireType = %d for field TrustsScheduled", wireType)

@@ -70,7 +70,7 @@ func (q *Queue) keepListed(t *Timer) {
 }
 
 func (q *Queue) namedCall(t *Timer) txnstate.NamedCall {
-	call := txnstate.NamedCall{Name: t.holder.name, Order: t.holder.order}
+	call := txnstate.NamedCall{Name: t.holder.name, Order: t.holder.order, Quota: t.user}
 	if t.holder.endsWithInstance { // only those are worth decoding
 		call.Txn = q.log.Get(t.stateKey()).GetSuspendedVisit().GetVisit().GetTxn()
 	}
