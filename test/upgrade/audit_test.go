@@ -70,14 +70,15 @@ func (d *depot) audit(f facts) {
 			d.t.Fatalf("the audit of the %s: %v", p.name, err)
 		}
 	}
-	d.auditPlatform()
+	d.verify()
+	d.await("status")
 }
 
-func (d *depot) auditPlatform() {
+// verify requires that the log, the caches, the rows and the indexes agree.
+func (d *depot) verify() {
 	d.t.Helper()
 	// The command asks a killed processor for its cache until that one's session has expired.
 	testkit.RetryOn(d.t, testkit.Outage, func() error { return d.shows("db verify", "no differences") })
-	d.await("status")
 }
 
 func (d *depot) auditRows(f facts) error {

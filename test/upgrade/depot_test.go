@@ -83,7 +83,11 @@ func (d *depot) deploy(program string) {
 
 func (d *depot) start() {
 	d.t.Helper()
-	d.server, d.url = serve(d.t, d.command("run --set edge.http=127.0.0.1:0 --set edge.auth.keys=keys.txt --session-timeout 10s"))
+	d.server, d.url = serve(d.t, d.runCommand())
+}
+
+func (d *depot) runCommand() *exec.Cmd {
+	return d.command("run --set edge.http=127.0.0.1:0 --set edge.auth.keys=keys.txt --session-timeout 10s")
 }
 
 func (d *depot) command(line string) *exec.Cmd {

@@ -41,12 +41,18 @@ func spawn(t testing.TB, cmd *exec.Cmd) *process {
 	return p
 }
 
-// serve starts the command "run" of an application, and waits until it is ready. It returns the URL of its edge.
+// launch starts the command "run" of an application.
+func launch(t testing.TB, cmd *exec.Cmd) (p *process, readyFile string) {
+	t.Helper()
+	readyFile = filepath.Join(t.TempDir(), "ready.json")
+	cmd.Args = append(cmd.Args, "--ready-file", readyFile, "--set", "edge.grpc=127.0.0.1:0", "--portal", "127.0.0.1:0")
+	return spawn(t, cmd), readyFile
+}
+
+// serve is like launch, and waits until the application is ready. It returns the URL of its edge.
 func serve(t testing.TB, cmd *exec.Cmd) (p *process, url string) {
 	t.Helper()
-	readyFile := filepath.Join(t.TempDir(), "ready.json")
-	cmd.Args = append(cmd.Args, "--ready-file", readyFile, "--set", "edge.grpc=127.0.0.1:0", "--portal", "127.0.0.1:0")
-	p = spawn(t, cmd)
+	p, readyFile := launch(t, cmd)
 	var ready struct{ HTTP string }
 	p.await("the application is ready", func() bool {
 		text, err := os.ReadFile(readyFile)

@@ -15,8 +15,14 @@ import (
 func TestStoredData(t *testing.T) {
 	eachRelease(t, func(t *testing.T, r release.Release) {
 		released, today := buildDepots(t, r)
-		t.Run("upgrade", func(t *testing.T) { testUpgrade(t, released, today) })
-		t.Run("rollback", func(t *testing.T) { testRollback(t, released, today) })
+		for name, test := range map[string]func(t *testing.T, released, today string){
+			"upgrade": testUpgrade, "rollback": testRollback, "refused-rollback": testRefusedRollback,
+		} {
+			t.Run(name, func(t *testing.T) {
+				t.Parallel()
+				test(t, released, today)
+			})
+		}
 	})
 }
 
