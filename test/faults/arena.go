@@ -65,8 +65,9 @@ func newArena(t testing.TB, bootstrap, dsn string, change ...func(*site)) *arena
 // prepare creates or updates the topics and tables, with the site's program.
 func (a *arena) prepare() {
 	a.t.Helper()
-	// Retry, because freshly started brokers may be too slow for the suite's short timeouts.
-	testkit.RetryOn(a.t, testkit.Outage, func() error {
+	// Retry, because freshly started brokers may be too slow for the suite's short timeouts. The record of an
+	// attempt that has timed out can still arrive, and then conflicts with the next.
+	testkit.RetryOn(a.t, testkit.Outage+`|chaos published version \d+ at the same time`, func() error {
 		if a.site.Program == "" {
 			return a.site.prepare(a.t.Context())
 		}
