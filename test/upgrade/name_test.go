@@ -64,7 +64,9 @@ func goNames(t testing.TB, root string) (names []string) {
 // options, the keys of the platform file, the frames of a WebSocket, and the platform's services.
 func protoNames(t testing.TB, root string) (names []string) {
 	for name, d := range readSchema(t, root, platformProtos...) {
-		names = append(names, "proto "+string(name))
+		if !strings.HasPrefix(string(name), "rkcy.accounts.") { // its file is internal, and only its paths are documented
+			names = append(names, "proto "+string(name))
+		}
 		method, ok := d.(protoreflect.MethodDescriptor)
 		if !ok {
 			continue
