@@ -29,6 +29,18 @@ const (
 // pageReader returns a page of revocations, or nil if it does not exist.
 type pageReader func(ctx context.Context, key string) (*pb.RevocationPage, error)
 
+// lagging adapts a reader that may not have a page yet although the next one names it, because they are in different
+// partitions. A poll would take that page for expired, and no later poll would go back to it.
+func lagging(read pageReader) pageReader {
+	return func(ctx context.Context, key string) (*pb.RevocationPage, error) {
+		page, err := read(ctx, key)
+		if page == nil && err == nil && key != latestPage {
+			err = fmt.Errorf("page %s has not arrived yet", key)
+		}
+		return page, err
+	}
+}
+
 // follower keeps an edge's copy of the revocations current.
 //
 // A token gives access to transactions, to direct reads and to the database, and each of them can work while the others
@@ -64,13 +76,13 @@ func (f *follower) run(ctx context.Context) {
 	if f.host.Reads != nil { // each path has a goroutine, because a broken one hangs until its timeout
 		paths.Go(func() {
 			f.whileLate(ctx, func() {
-				if f.poll(ctx, f.readDirectly) == nil {
+				if f.poll(ctx, lagging(f.readDirectly)) == nil {
 					f.markCurrent()
 				}
 			})
 		})
 		// The database may lag, so it cannot show that the copy is current.
-		paths.Go(func() { f.whileLate(ctx, func() { _ = f.poll(ctx, f.readDatabase) }) })
+		paths.Go(func() { f.whileLate(ctx, func() { _ = f.poll(ctx, lagging(f.readDatabase)) }) })
 	}
 	f.followTransactions(ctx)
 }

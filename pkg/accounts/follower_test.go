@@ -123,6 +123,31 @@ func TestEdgeLearnsOfLogoutsByAnyPathThatWorks(t *testing.T) {
 	})
 }
 
+// Pages are in different partitions, so the latest one can reach the database before the one that it names.
+func TestEdgeDoesNotSkipAPageThatIsLate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &pageStore{}
+		s.transactions.Store(true)
+		f := s.follow(t)
+		<-f.ready
+		for name, path := range map[string]*atomic.Bool{"direct": &s.direct, "database": &s.database} {
+			s.transactions.Store(false)
+			time.Sleep(time.Minute)
+			s.revoke(name + " 1")
+			s.revoke(name + " 2")
+			late, _ := s.pages.LoadAndDelete("before " + name + " 2")
+			path.Store(true)
+			time.Sleep(time.Minute)
+			wantVerdict(t, f, name+" 2", errcode.Unauthenticated)
+			s.pages.Store("before "+name+" 2", late)
+			s.transactions.Store(true)
+			time.Sleep(time.Minute)
+			wantVerdict(t, f, name+" 1", errcode.Unauthenticated)
+			path.Store(false)
+		}
+	})
+}
+
 func TestStartingEdgeReadsALongListQuickly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &pageStore{}
