@@ -44,6 +44,9 @@ func (s *server) logIn(ctx context.Context, in *request) (*response, error) {
 	if found.GetUser() == nil {
 		return nil, errRefused(pb.Outcome_WRONG_CREDENTIALS)
 	}
+	if !input.GetGuess().GetCorrect() {
+		input.Rehash = "" // the input is recorded, and this may be the user's password for another site
+	}
 	out, err := s.call(ctx, passwordFunction, input)
 	if err != nil {
 		return nil, err

@@ -5,11 +5,13 @@ import (
 	"encoding/base64"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"golang.org/x/crypto/argon2"
 	"golang.org/x/crypto/bcrypt"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/rocketcycle/rocketcycle/pkg/accounts"
@@ -69,6 +71,29 @@ func testImport(t *testing.T, f fixture) {
 		if _, err := txn.Do(t.Context(), f, pb.UserAccountCreate(bad)); txn.CodeOf(err) != errcode.InvalidArgument {
 			t.Errorf("%v: %v", bad, err)
 		}
+	}
+}
+
+// A wrong password may be the right one for another site.
+func TestWrongPasswordOfAnImportedUserIsNotRecorded(t *testing.T) {
+	var recorded atomic.Value
+	f := start(t, accounts.Config{}, func(app *platform.Application) {
+		for i, function := range app.Services[0].Functions {
+			app.Services[0].Functions[i].Run = func(tx txn.Tx, in proto.Message) (proto.Message, error) {
+				if login, isLogin := in.(*pb.PasswordInput); isLogin {
+					recorded.Store(login.GetRehash())
+				}
+				return function.Run(tx, in)
+			}
+		}
+	})
+	imported := &pb.UserAccount{Id: "42", Name: "ann", PasswordHash: argonHash("id", password, 64, 3)}
+	if _, err := txn.Do(t.Context(), f, pb.UserAccountCreate(imported)); err != nil {
+		t.Fatal(err)
+	}
+	f.logIn(t, "ann", otherPassword).want(t, forbidden)
+	if hash := recorded.Load(); hash != "" {
+		t.Errorf("the transaction has got the hash %v", hash)
 	}
 }
 
