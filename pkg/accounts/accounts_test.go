@@ -60,6 +60,7 @@ func TestAccounts(t *testing.T) {
 		{"ChangeEmail", testChangeEmail},
 		{"ChangeName", testChangeName},
 		{"Unlock", testUnlock},
+		{"ResetAfterATheft", testResetAfterATheft},
 		{"Import", testImport},
 		{"MaxLoginAge", testMaxLoginAge},
 		{"Guesses", testGuesses},

@@ -293,6 +293,41 @@ func testUnlock(t *testing.T, f fixture) {
 	logIn(phone, otherPassword).want(t, ok)
 }
 
+func testResetAfterATheft(t *testing.T, f fixture) {
+	const address, thief = "robbed@example.com", "thief@example.com"
+	// withProvider does what an edge does once a provider has vouched for an address.
+	withProvider := func(email string) (id string) {
+		out, err := txn.Do(t.Context(), f, txn.Invoke[*pb.Outcome](txn.Function{Name: "rkcy.accounts.v1.UseIdentity"}, &pb.IdentityInput{
+			Identity: &pb.Identity{Provider: "work", Issuer: "https://id.example", Subject: email}, Email: email, Authoritative: true,
+			Login: &pb.NewLogin{Id: email, Refresh: []byte(email), Device: []byte(email)},
+		}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return out.GetUser().GetId()
+	}
+	owner := f.signUpByEmail(t, address)
+	withProvider(address)
+	stolen := f.logIn(t, address, password).want(t, ok)
+	f.post(t, "/auth/change-email", stolen.with(fields{"new_email": thief, "password": password})).want(t, ok)
+	f.post(t, "/auth/confirm", stolen.with(fields{"token": f.link(t, thief, accounts.MailConfirm)})).want(t, ok)
+	if id := withProvider(thief); id != owner.User.ID {
+		t.Fatalf("the thief's provider leads to %s", id)
+	}
+
+	undo := pb.UserAccountUpdate(&pb.UserAccount{Id: owner.key(), Email: address}, "email", "email_confirmed")
+	if _, err := txn.Do(t.Context(), f, undo); err != nil {
+		t.Fatal(err)
+	}
+	f.post(t, "/auth/reset", owner.with(fields{"token": f.resetLink(t, address), "new_password": otherPassword})).want(t, ok, owner.User.ID)
+	if withProvider(thief) == owner.User.ID {
+		t.Error("after a reset, the thief's provider still leads to the account")
+	}
+	if id := withProvider(address); id != owner.User.ID {
+		t.Errorf("after a reset, the owner's provider leads to %s", id)
+	}
+}
+
 func TestFailedMailIsSentAgain(t *testing.T) {
 	var attempts atomic.Int32
 	sent := make(chan accounts.Mail, 1)

@@ -48,6 +48,13 @@ func (a *account) addIdentity(identity *pb.Identity) error {
 	return err
 }
 
+// addLaterIdentity adds an identity to an existing account, until its next reset. A thief with the password can ask for
+// one, or change the address to one that a provider vouches for. The owner's comes back by itself if it has the address.
+func (a *account) addLaterIdentity(identity *pb.Identity) error {
+	identity.ByRequest = true
+	return a.addIdentity(identity)
+}
+
 // unlink removes the selected identities.
 func (a *account) unlink(selects func(*pb.Identity) bool) error {
 	for _, identity := range a.GetIdentities() {
@@ -90,7 +97,7 @@ func (f functions) useIdentity(tx txn.Tx, in *pb.IdentityInput) (*pb.Outcome, er
 		return refuse(pb.Outcome_ACCOUNT_DISABLED)
 	}
 	if linksByAddress {
-		if err := a.addIdentity(in.GetIdentity()); err != nil {
+		if err := a.addLaterIdentity(in.GetIdentity()); err != nil {
 			return nil, err
 		}
 	}
@@ -140,9 +147,7 @@ func (f functions) linkIdentity(tx txn.Tx, in *pb.IdentityInput, owner *account)
 	case owner != nil:
 		return &pb.Outcome{User: a.user()}, nil
 	}
-	identity := in.GetIdentity()
-	identity.ByRequest = true
-	if err := a.addIdentity(identity); err != nil {
+	if err := a.addLaterIdentity(in.GetIdentity()); err != nil {
 		return nil, err
 	}
 	return a.save(&pb.Outcome{Linked: true})

@@ -311,7 +311,7 @@ type Identity struct {
 	Provider string `protobuf:"bytes,1,opt,name=provider,proto3" json:"provider,omitempty"`
 	Issuer   string `protobuf:"bytes,2,opt,name=issuer,proto3" json:"issuer,omitempty"`
 	Subject  string `protobuf:"bytes,3,opt,name=subject,proto3" json:"subject,omitempty"`
-	// It was linked by someone who was logged in, and who may have stolen the password.
+	// It was added to an existing account, possibly by someone who had stolen the password. A reset removes it.
 	ByRequest     bool `protobuf:"varint,4,opt,name=by_request,json=byRequest,proto3" json:"by_request,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
