@@ -58,20 +58,16 @@ cleanup() {
 }
 trap cleanup EXIT
 
-# new_project CHECKOUT DIR OPTION... creates a project as a user of that checkout would.
-new_project() {
-	go run -C "$1" ./cmd/rkcy new shop --dir "$2" "${@:3}"
-	# With the packages' addresses in the lock file, the image's build finds them in this cache.
-	npm_config_cache=$WORK/npm npm_config_omit_lockfile_registry_resolved=false go tool -C "$2" rkcy page
-}
-
 # prepare_product gets all that the scenario needs from other machines.
 prepare_product() {
 	local released=$PWD/build/compose/0.1.0 # a fixed path keeps Go's build cache valid
 	mkdir -p "$released"
 	git archive 2e30bd6eb | tar -x -C "$released"
-	new_project "$released" "$WORK/old"
-	new_project "$PWD" "$WORK/new" --accounts
+	go run -C "$released" ./cmd/rkcy new shop --dir "$WORK/old"
+	rm "$WORK/old/web/package.json" # this project is built many times, and its page would take most of that time
+	go run ./cmd/rkcy new shop --accounts --dir "$WORK/new"
+	# With the packages' addresses in the lock file, the image's build finds them in this cache.
+	npm_config_cache=$WORK/npm npm_config_omit_lockfile_registry_resolved=false go tool -C "$WORK/new" rkcy page
 	cp "$(from_conda caddy 2.11.2)" "$WORK/caddy.bin"
 	cp "$(from_conda restic 0.18.1)" "$WORK/restic.bin"
 	cp "$(from_conda rclone 1.73.3)" "$WORK/rclone"

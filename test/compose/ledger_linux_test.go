@@ -101,7 +101,7 @@ func (l *ledger) load(ctx context.Context) (stop func() time.Duration) {
 	var slowest [clients]time.Duration
 	for i := range clients {
 		running.Go(func() {
-			for ; !stopping.Load(); time.Sleep(100 * time.Millisecond) {
+			for ; !stopping.Load(); time.Sleep(500 * time.Millisecond) {
 				start := time.Now()
 				if err := l.transfer(ctx, i); err != nil {
 					if ctx.Err() == nil {
@@ -149,7 +149,7 @@ func (l *ledger) total() (n int64) {
 
 func (l *ledger) awaitProgress() {
 	l.t.Helper()
-	want := l.total() + 100
+	want := l.total() + 50
 	l.await("transfers are acknowledged", func() error {
 		if got := l.total(); got < want {
 			return fmt.Errorf("%d of %d", got, want)

@@ -36,16 +36,19 @@ func operate(l *ledger) {
 	l.refuses("make deploy", "out of date")
 }
 
-// onlyTrustedProxiesNameClients sends requests from the proxy that deploy.yaml names, and from another address. The edge
-// counts a failed login for the address of its client.
+// onlyTrustedProxiesNameClients subscribes through the proxy that deploy.yaml names, and from another address. Caddy logs
+// the client of a subscription that is closed.
 func onlyTrustedProxiesNameClients(p *project) {
-	for _, c := range [][2]string{{"127.0.0.9", "198.51.100.1"}, {"127.0.0.8", "198.51.100.2"}} {
-		p.must("curl --silent --insecure --interface " + c[0] + " --header X-Forwarded-For:" + c[1] +
-			" --resolve " + domain + ":443:127.0.0.1 https://" + domain + "/v1/accounts/payer0")
+	for from, want := range map[string]string{"127.0.0.9": "198.51.100.1", "127.0.0.8": "127.0.0.8"} {
+		p.must("curl --silent --insecure --no-buffer --max-time 10 --header X-Api-Key:$(cat admin.key) --interface " + from +
+			" --header X-Forwarded-For:198.51.100.1 --resolve " + domain + ":443:127.0.0.1" +
+			" https://" + domain + "/v1/instances/account/payee0:subscribe | grep -q payee0")
+		p.await("Caddy has logged the client", func() error {
+			_, err := p.run(`podman logs shop-caddy-1 2>&1 | grep '"remote_ip":"` + from + `"' | grep -q '"client_ip":"` + want + `"'`)
+			return err
+		})
 	}
-	if out := p.cli("status --callers"); !strings.Contains(out, "198.51.100.1") || strings.Contains(out, "198.51.100.2") {
-		p.t.Errorf("the edge must see the client only of the trusted proxy:\n%s", out)
-	}
+	p.must("go tool rkcy compose exec -T app printenv RKCY_EDGE_TRUSTED_PROXIES | grep -q 127.0.0.9")
 }
 
 // sendSecrets makes a request that Caddy logs: a subscription that its client closes. It has a key, and a token in the

@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -75,4 +76,25 @@ func TestStatusCountsBackupsOnOtherServersAndSurvivesLossOfOne(t *testing.T) {
 	f.fail = "one current"
 	f.refuses("status", "server 1 cannot be examined")
 	f.wantCalls("two current cli status --deep")
+}
+
+func TestServerTakesOneBackupInEachInterval(t *testing.T) {
+	f := enterProject(t, "domain: one")
+	f.deploy("v1")
+	// The loop makes two rounds, and then ends.
+	write(t, filepath.Join(f.state, "bin/sleep"), "#!/bin/sh\necho >>\"$STATE/rounds\"\n[ $(($(wc -l <\"$STATE/rounds\") % 3)) != 0 ]\n")
+	e := engine{run: f.run, env: []string{"DOCKER_HOST=ssh://root@one"}}
+	const interval = 1_000_000_000 // seconds; none ends while the test runs
+	for _, c := range []struct {
+		age  time.Duration
+		want int
+	}{{time.Hour, 1}, {interval * time.Second, 2}} {
+		age(t, f.path("one", "backups/2*/manifest.json"), c.age)
+		if err := e.script(t.Context(), "backup.sh", "repeat", strconv.Itoa(interval)); err != nil {
+			t.Fatal(err)
+		}
+		if got := strings.Count(read(filepath.Join(f.state, "clock")), "\n"); got != c.want {
+			t.Errorf("with a backup that is %v old, %d have been taken in all; want %d", c.age, got, c.want)
+		}
+	}
 }
