@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/testkit/smtptest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	"github.com/rocketcycle/rocketcycle/test/internal/disk"
@@ -24,7 +25,8 @@ func TestNewProject(t *testing.T) {
 
 	t.Log("first deployment")
 	l.must("rm -rf backups")
-	l.write("deploy.yaml", "domain: "+domain+"\nenvironment: {SMTP_ADDR: '127.0.0.1:2525', SMTP_FROM: shop@example.com}\n")
+	mail := smtptest.Start(t, smtptest.Config{})
+	l.write("deploy.yaml", "domain: "+domain+"\nenvironment: {SMTP_ADDR: '"+mail.Addr+"', SMTP_FROM: shop@example.com}\n")
 	if out := l.must("make -s deploy"); strings.Count(out, "\n") > 15 {
 		t.Errorf("the deployment must print only its steps:\n%s", out)
 	}
@@ -32,7 +34,7 @@ func TestNewProject(t *testing.T) {
 	onlyCaddyIsPublic(l.project)
 	grpcPassesTheProxy(l.project)
 	l.open()
-	t.Run("browser", func(t *testing.T) { signUpAndWatch(t, l.project) })
+	t.Run("browser", func(t *testing.T) { signUpAndWatch(t, l.project, mail) })
 	l.load(t.Context())()
 	l.audit()
 
