@@ -2,6 +2,7 @@ package mail
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
@@ -25,6 +26,9 @@ type queue struct {
 	// added has as much room as places, so sending to it never blocks.
 	added       chan delivery
 	connections chan struct{}
+	// deferred has an element for each mail whose recipient is deferred. Anyone can cause those, with made-up addresses,
+	// so they get only half of the places.
+	deferred chan struct{}
 }
 
 func newQueue() queue {
@@ -32,15 +36,17 @@ func newQueue() queue {
 		places:      make(chan struct{}, maxWaiting),
 		added:       make(chan delivery, maxWaiting),
 		connections: make(chan struct{}, maxConnections),
+		deferred:    make(chan struct{}, maxWaiting/2),
 	}
 }
 
-func (q queue) add(d delivery) error {
+func (s *Sender) add(d delivery) error {
 	select {
-	case q.places <- struct{}{}:
-		q.added <- d
+	case s.queue.places <- struct{}{}:
+		s.queue.added <- d
 		return nil
 	default:
+		s.health.record(ErrBusy)
 		return ErrBusy
 	}
 }
@@ -83,6 +89,12 @@ func (s *Sender) work(ctx context.Context) {
 func (s *Sender) retry(ctx context.Context, stopping <-chan struct{}, d delivery) error {
 	deadline := time.Now().Add(retryFor)
 	backoff := supervise.Backoff{Min: time.Second, Max: 2 * time.Minute}
+	isDeferred := false
+	defer func() {
+		if isDeferred {
+			<-s.queue.deferred
+		}
+	}()
 	for {
 		select {
 		case s.queue.connections <- struct{}{}:
@@ -93,6 +105,14 @@ func (s *Sender) retry(ctx context.Context, stopping <-chan struct{}, d delivery
 		<-s.queue.connections
 		if err == nil || time.Now().After(deadline) {
 			return err
+		}
+		if errors.Is(err, errDeferred) && !isDeferred {
+			select {
+			case s.queue.deferred <- struct{}{}:
+				isDeferred = true
+			default:
+				return err
+			}
 		}
 		if backoff.Last == 0 {
 			s.host.Load().Logger.WarnContext(ctx, "mail: a mail was not sent, and will be retried", "error", err)

@@ -61,9 +61,10 @@ func TestFailingMailDelaysNoOtherAndIsGivenUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := New(Config{})
 		run(t, s, Host{})
-		for range 2 * maxConnections {
+		for range maxWaiting {
 			_ = s.EnqueueFunc(func(context.Context) error { return errDeferred })
 		}
+		synctest.Wait()
 		var delivered atomic.Bool
 		_ = s.EnqueueFunc(func(context.Context) error {
 			delivered.Store(true)
@@ -93,8 +94,8 @@ func TestQueueIsBoundedAndDrainsWhenStopped(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if err := s.Enqueue(Message{}); !errors.Is(err, ErrBusy) {
-			t.Errorf("a full queue returned %v", err)
+		if err := s.Enqueue(Message{}); !errors.Is(err, ErrBusy) || s.Status().Failure == nil {
+			t.Errorf("a full queue returned %v, with the status %+v", err, s.Status())
 		}
 		run(t, s, Host{})()
 		if delivered.Load() != maxWaiting || s.Status().Failure != nil {

@@ -64,12 +64,12 @@ func (s *Sender) Enqueue(m Message) error {
 	if !s.Configured() && !s.host.Load().Development {
 		return ErrNotConfigured
 	}
-	return s.queue.add(s.deliveryOf(m))
+	return s.add(s.deliveryOf(m))
 }
 
 // EnqueueFunc is like Enqueue for a mail that deliver composes and sends by other means. It follows the rules of
 // Config.Deliver, and its errors must contain no secret.
-func (s *Sender) EnqueueFunc(deliver func(context.Context) error) error { return s.queue.add(deliver) }
+func (s *Sender) EnqueueFunc(deliver func(context.Context) error) error { return s.add(deliver) }
 
 // delivery is one attempt to send a certain mail.
 type delivery func(context.Context) error
