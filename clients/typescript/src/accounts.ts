@@ -104,11 +104,14 @@ export class Accounts {
   /**
    * Signs up. With an address, it only mails a link that ends in #confirm=TOKEN, and `confirm` creates the account. With
    * just a name, it creates the account and logs in. `details` goes to the application's OnSignUp.
+   *
+   * With the `token` of such a link to the address, it creates the account at once, whoever has asked for that link.
    */
   async signUp(
-    { email, name, password, details }: { email?: string; name?: string; password: string; details?: Record<string, string> },
+    { email, name, password, details, token }:
+      { email?: string; name?: string; password: string; details?: Record<string, string>; token?: string },
   ): Promise<AccountResult> {
-    return resultOf(await this.#change("signup", { email, name, password, details }));
+    return resultOf(await this.#change("signup", { email, name, password, details, token }));
   }
 
   async logIn(emailOrName: string, password: string): Promise<void> {

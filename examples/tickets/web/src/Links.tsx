@@ -2,7 +2,7 @@ import { type AccountResult, EdgeError } from "@rocketcycle/client";
 import { useLogin, useWrite } from "@rocketcycle/client/react";
 import { useEffect, useEffectEvent, useState } from "react";
 import { accounts } from "./client";
-import { NewPassword, Password } from "./fields";
+import { Email, NewPassword, Password } from "./fields";
 import { type Field, Form } from "./Form";
 import { go, rememberedPlace } from "./navigation";
 import { LogIn } from "./SignIn";
@@ -25,6 +25,11 @@ export function Confirm({ token }: { token: string }) {
       throw error;
     }
   };
+  // A stranger may have asked for this link, and have used up the mails to the address.
+  const startOver = async (field: Field) => {
+    const result = await accounts.signUp({ email: field("email"), password: field("password"), token });
+    go("", noticeOf(result, "Your address is confirmed."));
+  };
   if (needs === "login" && !user) {
     return <LogIn title="Log in to confirm your address" />;
   }
@@ -34,6 +39,15 @@ export function Confirm({ token }: { token: string }) {
       <Form id="confirm" button="Confirm" send={confirm}>
         {needs === "password" && <Password label="The password that you chose" />}
       </Form>
+      {needs === "password" && (
+        <>
+          <h3>Or choose a new password</h3>
+          <Form id="start-over" button="Sign up" send={startOver}>
+            <Email />
+            <NewPassword />
+          </Form>
+        </>
+      )}
       <nav><a href={user ? "#settings" : "#signup"}>Ask for a new link</a> <a href="#">Cancel</a></nav>
     </section>
   );
