@@ -141,6 +141,9 @@ func (s *Concern) checkExternal(v *rkcyv1.Visit, step *rkcyv1.Step, stored *rkcy
 	caller, needs := s.writerAt(v, step, instance)
 	if needs != nil {
 		caller.Role = txnstate.LastRole(v, needs.GetKey())
+		if caller.Role == "" && isDelivery(v) { // an added step has checked the role, too late for the call to keep it
+			return nil
+		}
 	}
 	return s.refuse(caller, step, instance)
 }

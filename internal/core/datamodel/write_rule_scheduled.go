@@ -54,10 +54,15 @@ func commandOf(scheduled *rkcyv1.Step) *rkcyv1.Step {
 	return txnstate.DeliveryOf(&rkcyv1.Transaction{Call: scheduled}).GetCall()
 }
 
+// isDelivery reports whether v makes a scheduled best-effort call. All that it can schedule is its own retry.
+func isDelivery(v *rkcyv1.Visit) bool {
+	return v.GetTxn().GetCall().GetFunction() == txnstate.DeliveryFunction
+}
+
 // checkScheduled applies the write rule to the command that a call of txn.CommandSchedule schedules, so that its caller
 // learns of a refusal. If the command is on another instance, it returns the step that checks it there.
 func (s *Concern) checkScheduled(call *modelapi.Call) (added *rkcyv1.Step, _ verdict) {
-	if !isGuarded(call.Visit) || call.Step.GetTrustsScheduled() {
+	if !isGuarded(call.Visit) || call.Step.GetTrustsScheduled() || isDelivery(call.Visit) {
 		return nil, verdict{}
 	}
 	in, err := decodeSchedule(call)
@@ -88,6 +93,10 @@ func (s *Concern) authorize(v *rkcyv1.Visit, step *rkcyv1.Step, stored *rkcyv1.I
 	if err != nil {
 		return verdict{refusal: err}
 	}
+	// An external call cannot read the caller's role when it runs, so this is the last chance to check the key's tenant.
+	if c := s.byName[string(step.GetPayload())]; instance == nil && c != nil && c.External != nil {
+		instance = s.rule.ImpliedBy(step.GetKey(), v.GetTxn().GetCallerName())
+	}
 	return s.checkCurrent(v, step, instance)
 }
 
@@ -96,7 +105,10 @@ func guardScheduled(call *modelapi.Call, t *rkcyv1.Transaction) {
 	switch command := commandOf(t.GetCall()); {
 	case command == nil: // a function, whose calls have their own marks
 		txnstate.Guard(t)
-	case command != t.GetCall(): // a delivery changes no instance, and has been checked already
+	case command != t.GetCall(): // a delivery, whose step cannot carry the mark
+		if isGuarded(call.Visit) && !call.Step.GetTrustsScheduled() {
+			txnstate.Guard(t)
+		}
 	case call.Visit.GetTxn().GetGuarded():
 		command.Trusted = call.Step.GetTrustsScheduled() || txnstate.Undoing(call.Visit)
 		txnstate.Guard(t)

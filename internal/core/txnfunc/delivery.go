@@ -29,6 +29,8 @@ func deliver(s txn.Saga, in *rkcyv1.Delivery) (*rkcyv1.Empty, error) {
 	}
 	self := txn.Function{Name: txnstate.DeliveryFunction, Saga: true}
 	next := txn.Invoke[*rkcyv1.Empty](self, &rkcyv1.Delivery{Call: step, Retry: retry}).At(time.UnixMilli(retry.GetDueMs()))
+	// The timer is the platform's own. The write rule applies to the retry when that runs.
+	schedule := txn.ScheduleCall(step.GetConcern(), step.GetKey(), retry.GetKey(), next).Trusted()
 	// Without a compensation, a cancellation that arrives during this step would leave the saga stuck.
-	return txn.Call(s, txn.ScheduleCall(step.GetConcern(), step.GetKey(), retry.GetKey(), next).CompensatedBy(txn.CommandCancel)).Get()
+	return txn.Call(s, schedule.CompensatedBy(txn.CommandCancel)).Get()
 }

@@ -1,0 +1,101 @@
+package access
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+	officev1 "github.com/rocketcycle/rocketcycle/test/access/proto/office/v1"
+	teamv1 "github.com/rocketcycle/rocketcycle/test/access/proto/team/v1"
+)
+
+// withNotify starts a runner in which the named Concern has a best-effort command. Its first attempt fails, and its second
+// succeeds. The result points to the number of attempts.
+func withNotify(t *testing.T, concerns []rkcyimpl.Concern, name string) (*concerntest.Runner, *int) {
+	t.Helper()
+	attempts := new(int)
+	empty := func() proto.Message { return &teamv1.Ref{} }
+	call := func(concern.Call, proto.Message, proto.Message) (proto.Message, error) {
+		if *attempts++; *attempts == 1 {
+			return nil, txn.Errorf(errcode.Unavailable, "try again")
+		}
+		return empty(), nil
+	}
+	c := &concerns[slices.IndexFunc(concerns, func(c rkcyimpl.Concern) bool { return c.Name == name })]
+	c.Commands = append(c.Commands, rkcyimpl.Command{
+		Name: "Notify", NewPayload: empty, NewResult: empty,
+		External: &rkcyimpl.External{BestEffort: true, Backoff: time.Hour, Call: call},
+	})
+	return concerntest.NewRunner(t, concerntest.Config{Concerns: concerns}), attempts
+}
+
+func notifyStep(name, key string) txn.TypedStep[*teamv1.Ref] {
+	newResult := func() *teamv1.Ref { return &teamv1.Ref{} }
+	return rkcyimpl.AsExternal(rkcyimpl.NewStep(name, key, "Notify", rkcyv1.Access_ACCESS_READ, &teamv1.Ref{}, newResult))
+}
+
+func TestBestEffortCallDoesNotReachAnotherOwner(t *testing.T) {
+	notify := func(key string) txn.TypedStep[*teamv1.Ref] { return notifyStep(officev1.NoteConcern, key) }
+	for name, c := range map[string]struct {
+		step txn.Step
+		// handOver is when bob comes to own the notes other than "kept".
+		handOver time.Duration
+		want     int
+	}{
+		"it stays hers":               {step: inAnHour("kept", notify("kept")), want: 2},
+		"it is trusted":               {step: inAnHour("kept", notify("ann").Trusted()), want: 2},
+		"the timer is another's":      {step: trusted(inAnHour("ann", notify("kept"))), want: 2},
+		"it was hers":                 {step: inAnHour("ann", notify("ann"))},
+		"it was free":                 {step: inAnHour("free", notify("free"))},
+		"it did not exist":            {step: inAnHour("future", notify("future"))},
+		"it did not exist, from afar": {step: inAnHour("kept", notify("future"))},
+		"it passes before a retry":    {step: inAnHour("ann", notify("ann")), handOver: 61 * time.Minute, want: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r, attempts := withNotify(t, officeApplication().Concerns, officev1.NoteConcern)
+			r.Put(noteOf("ann", "ann"), noteOf("ann", "kept"), &officev1.Note{Id: "free"})
+			wantCode(t, runAs(t, r, teamUser("ann"), c.step), allowed)
+			r.Advance(c.handOver)
+			concerntest.Start(t, r, giveTo("bob", "ann")).Ok()
+			concerntest.Start(t, r, giveTo("bob", "free")).Ok()
+			r.Put(noteOf("bob", "future"))
+			r.Advance(4 * time.Hour)
+			if *attempts != c.want {
+				t.Errorf("got %d attempts, want %d", *attempts, c.want)
+			}
+		})
+	}
+}
+
+func TestBestEffortCallFollowsMemberships(t *testing.T) {
+	for name, c := range map[string]struct {
+		user, timerConcern, timerKey, key string
+		want                              errcode.Code
+		attempts                          int
+	}{
+		"a member":                     {"eddie", teamv1.DocConcern, "acme/plan", "acme/plan", allowed, 2},
+		"a member, from afar":          {"eddie", teamv1.InvoiceConcern, "nobody's", "acme/plan", allowed, 2},
+		"a stranger, for a future key": {"mallory", teamv1.InvoiceConcern, "nobody's", "acme/future", errcode.NotFound, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r, attempts := withNotify(t, teamApplication().Concerns, teamv1.DocConcern)
+			r.Put(teamData()...)
+			later := notifyStep(teamv1.DocConcern, c.key).At(r.Now().Add(time.Hour))
+			wantCode(t, runAs(t, r, teamUser(c.user), txn.ScheduleCall(c.timerConcern, c.timerKey, "later", later).Step), c.want)
+			r.Put(&teamv1.Doc{Id: "acme/future"})
+			concerntest.Start(t, r, teamv1.MemberDelete(memberKey("acme", "eddie"))).Ok()
+			r.Advance(4 * time.Hour)
+			if *attempts != c.attempts {
+				t.Errorf("got %d attempts, want %d", *attempts, c.attempts)
+			}
+		})
+	}
+}
