@@ -55,7 +55,7 @@ linters:
               desc: only internal/kafka may import librdkafka
         postgres:
           list-mode: lax
-          files: ["!**/pkg/storage/postgres/**", "!**/internal/**", "!**/test/**", "!**/*_test.go"]
+          files: ["!**/pkg/storage/postgres/**", "!**/internal/**", "!**/test/**", "!**/examples/recipes/**", "!**/*_test.go"]
           deny:
             - pkg: github.com/jackc/pgx
               desc: PostgreSQL is known in pkg/storage/postgres only

@@ -72,7 +72,7 @@ bundle() {
 }
 
 tickets=examples/tickets
-sources=$(find proto examples/{rpg,exchange}/{proto,web} "$tickets"/{proto,web/src/seats.ts} test/guide/testdata/page.ts \
+sources=$(find proto examples/{rpg,exchange}/{proto,web} "$tickets"/{proto,web/src/seats.ts} examples/recipes/web/page.ts \
 	clients/typescript tools/{typescript.sh,bundle.mjs} \
 	\( -name gen -o -name dist -o -name build -o -name node_modules \) -prune -o -type f ! -name '*.go' -exec cksum {} + | sort | cksum)
 if [ "$(cat node_modules/.built 2>/dev/null)" != "$sources" ] || [ ! -d clients/typescript/dist ]; then
@@ -86,7 +86,7 @@ if [ "$(cat node_modules/.built 2>/dev/null)" != "$sources" ] || [ ! -d clients/
 	types clients/typescript/test/gen -I clients/typescript/test {test,sample}.proto rkcy/v1/options.proto google/api/{annotations,http}.proto
 	# The examples of the README and the guides are type-checked with the client's tests.
 	types clients/typescript/test/gen/readme/gen -I "$tickets/proto" tickets/v1/app.proto "${imports[@]}"
-	cp "$tickets/web/src/seats.ts" test/guide/testdata/page.ts clients/typescript/test/gen/readme
+	cp "$tickets/web/src/seats.ts" examples/recipes/web/page.ts clients/typescript/test/gen/readme
 	npm run --silent build --workspace clients/typescript
 	echo "$sources" >node_modules/.built
 fi
@@ -103,10 +103,10 @@ tour)
 	node "$out/tour.mjs" "${@:2}"
 	;;
 signin) # without --minify, esbuild chooses React's development build, which strict mode needs
-	node_modules/.bin/esbuild test/e2e/signin/{page.jsx,index.html} --bundle --format=esm --jsx=automatic --loader:.html=copy --log-level=warning --outdir="$2"
+	node_modules/.bin/esbuild examples/recipes/signin/{page.jsx,index.html} --bundle --format=esm --jsx=automatic --loader:.html=copy --log-level=warning --outdir="$2"
 	;;
 offline)
-	node_modules/.bin/esbuild test/e2e/offline/{page.tsx,index.html} --bundle --format=esm --loader:.html=copy --log-level=warning --outdir="$2"
+	node_modules/.bin/esbuild test/e2e/offline/{page.tsx,index.html} --bundle --format=esm --jsx=automatic --loader:.html=copy --log-level=warning --outdir="$2"
 	# The package ws is CommonJS, and needs "require".
 	node_modules/.bin/esbuild test/e2e/offline/workload.ts --bundle --platform=node --format=esm --log-level=warning --outfile="$2/workload.mjs" \
 		--banner:js='import { createRequire } from "node:module"; const require = createRequire(import.meta.url);'

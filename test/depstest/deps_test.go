@@ -127,7 +127,7 @@ var rules = []struct {
 		name: "the clients of Kafka and PostgreSQL stay in their packages",
 		forbids: func(p pkg, path string) bool {
 			return within(path, librdkafka) && !within(p.name(), "internal/kafka") ||
-				within(path, pgx, "database/sql") && !within(p.name(), "pkg/storage/postgres", "internal")
+				within(path, pgx, "database/sql") && !within(p.name(), "pkg/storage/postgres", "internal", "examples/recipes")
 		},
 		violations: [][2]string{{"internal/processor", librdkafka + "/v2/kafka"}, {"pkg/storage", pgx + "/v5/pgxpool"}},
 	},

@@ -56,12 +56,15 @@ func (r release) api(t *testing.T) protoreflect.ServiceDescriptor {
 	return file.Services().ByName("LedgerService")
 }
 
-// firstRelease builds testdata/ledger, with the module and the makefile of a new project.
+// releaseFiles has the ledger of docs/guide/releases.md, and its changes.
+const releaseFiles = "../../examples/recipes/testdata"
+
+// firstRelease builds the ledger, with the module and the makefile of a new project.
 func firstRelease(t *testing.T) release {
 	t.Helper()
 	r, scaffold := release(t.TempDir()), release(t.TempDir())
 	runProgram(t, childproc.Build(t, "cmd/rkcy"), nil, "new", "ledger", "--dir", string(scaffold), "--replace", "../..").want(t, 0)
-	if err := os.CopyFS(string(r), os.DirFS("testdata/ledger")); err != nil {
+	if err := os.CopyFS(string(r), os.DirFS(filepath.Join(releaseFiles, "ledger"))); err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"go.mod", "go.sum", "GNUmakefile"} {
@@ -76,7 +79,7 @@ func firstRelease(t *testing.T) release {
 	return r
 }
 
-// edited returns a copy of the release with the changes of files in testdata/releases, in which a line "=== PATH"
+// edited returns a copy of the release with the changes of files in releaseFiles, in which a line "=== PATH"
 // precedes the diff of each file.
 func (r release) edited(t *testing.T, names ...string) release {
 	t.Helper()
@@ -86,7 +89,7 @@ func (r release) edited(t *testing.T, names ...string) release {
 	}
 	var diffs []byte
 	for _, name := range names {
-		text, err := os.ReadFile(filepath.Join("testdata", "releases", name+".diff"))
+		text, err := os.ReadFile(filepath.Join(releaseFiles, "releases", name+".diff"))
 		if err != nil {
 			t.Fatal(err)
 		}

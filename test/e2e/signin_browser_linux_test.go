@@ -27,8 +27,8 @@ import (
 )
 
 // A user signs in at the OpenID Connect provider of the npm package oidc-provider, and follows its characters on a React
-// page in strict mode (see signin/). The page, the provider and the edge are behind nginx. The edge knows only the
-// provider's URL.
+// page in strict mode (see examples/recipes/signin). The page, the provider and the edge are behind nginx.
+// The edge knows only the provider's URL.
 func TestBrowsersSignInBehindProxy(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for longer than nginx's timeout, and for tokens to expire")

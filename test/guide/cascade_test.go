@@ -8,10 +8,10 @@ import (
 
 	"google.golang.org/protobuf/types/known/emptypb"
 
+	pb "github.com/rocketcycle/rocketcycle/examples/recipes/proto/credits/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	pb "github.com/rocketcycle/rocketcycle/test/guide/proto/credits/v1"
 )
 
 // deleteAtOnce is the loop that the guide warns of.

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/emptypb"
 
+	"github.com/rocketcycle/rocketcycle/examples/recipes"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -91,20 +92,6 @@ func Loan(saga txn.Saga, in *rpgv1.Funds) (*rpgv1.Character, error) {
 	return characters.CreditFunds("thora", in).Get()
 }
 
-// Escrow holds Brock's funds until Thora becomes active.
-func Escrow(saga txn.Saga, in *rpgv1.Funds) (*rpgv1.Character, error) {
-	characters := rpgv1.Characters(saga)
-	characters.DebitFunds("brock", in)
-	_, err := txn.Await(saga, rpgv1.CharacterRead("thora"), 72*time.Hour, func(c *rpgv1.Character) bool { return c.Active })
-	if err != nil {
-		return nil, err // after the timeout, Brock gets his funds back
-	}
-	if saga.Version() >= 2 { // sagas that started with version 1 pay no fee
-		characters.DebitFunds("thora", gold(1))
-	}
-	return characters.CreditFunds("thora", in).Get()
-}
-
 // Activate has a step without a compensation.
 func Activate(saga txn.Saga, in *rpgv1.Character) (*rpgv1.Character, error) {
 	return txn.Call(saga, rpgv1.CharacterUpdate(in, "active").WithoutCompensation()).Get()
@@ -117,7 +104,7 @@ var (
 	lend       = txn.NewFunction("guide.Lend", Lend)
 	forgive    = txn.NewFunction("guide.Forgive", Forgive)
 	loan       = txn.NewSaga("guide.Loan", Loan)
-	escrow     = txn.NewSaga("guide.Escrow", Escrow)
+	escrow     = txn.NewSaga("guide.Escrow", recipes.Escrow)
 	activate   = txn.NewSaga("guide.Activate", Activate)
 )
 

@@ -2,6 +2,9 @@ package guide
 
 import (
 	"context"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -20,15 +23,30 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/examples/recipes"
+	pb "github.com/rocketcycle/rocketcycle/examples/recipes/proto/credits/v1"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	pb "github.com/rocketcycle/rocketcycle/test/guide/proto/credits/v1"
 )
+
+const providerSecret = "known to the provider"
+
+func creditsApplication(client *http.Client) platform.Application {
+	return recipes.Application(client, providerSecret)
+}
+
+// sign returns the signature of a webhook, as the other party computes it.
+func sign(secret string, body []byte) string {
+	mac := hmac.New(sha256.New, []byte(secret))
+	mac.Write(body)
+	return hex.EncodeToString(mac.Sum(nil))
+}
 
 func creditsRunner(t *testing.T, client *http.Client) *concerntest.Runner {
 	app := creditsApplication(client)
@@ -180,7 +198,7 @@ func TestWebhookIsSignedAndRetriedWithItsID(t *testing.T) {
 func TestPublicClientRefusesInternalAddresses(t *testing.T) {
 	for _, host := range []string{"localhost", "[::1]", "0.0.0.0", "[::ffff:127.0.0.1]"} {
 		request := must(http.NewRequestWithContext(t.Context(), http.MethodPost, "https://"+host, nil))
-		response, err := publicClient().Do(request)
+		response, err := recipes.PublicClient().Do(request)
 		if err == nil {
 			_ = response.Body.Close()
 		}
@@ -194,7 +212,7 @@ func TestPublicClientRefusesInternalAddresses(t *testing.T) {
 			"64:ff9b::10.0.0.1 2002:a00:1:: ::10.0.0.1 fd00:ec2::254 fec0::1",
 	} {
 		for address := range strings.FieldsSeq(addresses) {
-			if isPublic(netip.MustParseAddr(address)) != want {
+			if recipes.IsPublic(netip.MustParseAddr(address)) != want {
 				t.Errorf("%s is public: %v", address, !want)
 			}
 		}
@@ -203,7 +221,7 @@ func TestPublicClientRefusesInternalAddresses(t *testing.T) {
 
 func TestPublicClientHangsUpOnSilentServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		client := publicClient()
+		client := recipes.PublicClient()
 		own, server := net.Pipe()
 		defer server.Close()
 		client.Transport.(*http.Transport).DialContext = func(context.Context, string, string) (net.Conn, error) { return own, nil }
@@ -223,7 +241,7 @@ func TestEmptySecretAcceptsNoWebhook(t *testing.T) {
 	request := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/", strings.NewReader(payment))
 	request.Header.Set("X-Signature", sign("", []byte(payment)))
 	response := httptest.NewRecorder()
-	payments("")(creditsRunner(t, nil)).ServeHTTP(response, request)
+	recipes.Application(nil, "").Services[0].Routes[0].Handler(creditsRunner(t, nil)).ServeHTTP(response, request)
 	if response.Code != http.StatusUnauthorized {
 		t.Errorf("the status is %d", response.Code)
 	}

@@ -8,12 +8,12 @@ import (
 
 	"github.com/chromedp/chromedp/kb"
 
+	creditsv1 "github.com/rocketcycle/rocketcycle/examples/recipes/proto/credits/v1"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	teamv1 "github.com/rocketcycle/rocketcycle/test/access/proto/team/v1"
-	creditsv1 "github.com/rocketcycle/rocketcycle/test/guide/proto/credits/v1"
 )
 
 // builtInAccounts is the handler of accounts on which only the built-in commands run.

@@ -41,5 +41,5 @@ func playOverConnect(t *testing.T, lib, url string) {
 		args = append(args, "--plugin="+filepath.Join(lib, "bin", "protoc-gen-"+name), "--"+name+"_out="+out)
 	}
 	python(t, lib, append(args, files...)...)
-	t.Log(python(t, lib+string(os.PathListSeparator)+dir, "play_connect.py", url))
+	t.Log(python(t, lib+string(os.PathListSeparator)+dir, recipes+"/play_connect.py", url))
 }

@@ -32,6 +32,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
+// recipes is the directory of the Python code that the documentation shows.
+const recipes = "../../examples/recipes/python"
+
 // failure is a row of the table that the Go and TypeScript clients share; see pkg/edge/client/failures_test.go.
 type failure struct {
 	Name, Method, Key string
@@ -137,7 +140,8 @@ func TestGRPCRecipeAgainstSharedFailures(t *testing.T) {
 		t.Cleanup(server.Close)
 		args = append(args, fmt.Sprint(server.Listener.Addr(), ",", row.Key, ",", timeout))
 	}
-	outcomes := regexp.MustCompile(`(?m)^outcome (.*)$`).FindAllStringSubmatch(python(t, lib, args...), -1)
+	said := python(t, lib+string(os.PathListSeparator)+recipes, args...)
+	outcomes := regexp.MustCompile(`(?m)^outcome (.*)$`).FindAllStringSubmatch(said, -1)
 	if len(outcomes) != len(edges) || len(edges) < 30 {
 		t.Fatalf("%d outcomes for %d failures", len(outcomes), len(edges))
 	}
@@ -181,7 +185,7 @@ func TestGRPCRecipeRetriesLostResponseOfEdge(t *testing.T) {
 	out := t.TempDir()
 	protoc := []string{"-m", "grpc_tools.protoc", "-I", api, "--python_out=" + out, "--grpc_python_out=" + out}
 	python(t, lib, slices.Concat(protoc, files)...)
-	python(t, lib+string(os.PathListSeparator)+out, "play_grpc.py", e.GRPC().Target())
+	python(t, lib+string(os.PathListSeparator)+out, recipes+"/play_grpc.py", e.GRPC().Target())
 	if players := len(runner.Instances(rpgv1.PlayerConcern)); attempts.Load() != 4 || players != 2 {
 		t.Errorf("%d attempts have created %d players", attempts.Load(), players)
 	}

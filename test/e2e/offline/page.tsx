@@ -2,9 +2,9 @@
 import { EdgeClient } from "@rocketcycle/client";
 import { StrictMode } from "react";
 import { createRoot } from "react-dom/client";
+import { Party } from "../../../examples/recipes/web/party.js";
 import { developmentToken } from "../../../examples/rpg/web/src/connect.js";
 import { RpgService } from "../../../examples/rpg/web/src/gen/rpg/v1/edge_pb.js";
-import { Party } from "./party.js";
 
 const edge = new EdgeClient({ urls: [location.origin], token: () => developmentToken("ann"), timeoutMs: 120_000 });
 await edge.service(RpgService).createPlayer({ player: { id: "p1", username: "ann0001" } });

@@ -2,8 +2,8 @@
 import type { EdgeClient } from "@rocketcycle/client";
 import { useConnection, useLiveList } from "@rocketcycle/client/react";
 import { startTransition, useOptimistic, useState } from "react";
-import { RpgService } from "../../../examples/rpg/web/src/gen/rpg/v1/edge_pb.js";
-import { CharacterSchema } from "../../../examples/rpg/web/src/gen/rpg/v1/model_pb.js";
+import { RpgService } from "../../rpg/web/src/gen/rpg/v1/edge_pb.js";
+import { CharacterSchema } from "../../rpg/web/src/gen/rpg/v1/model_pb.js";
 
 interface Member {
   id: string;

@@ -510,7 +510,7 @@ const file_credits_v1_credits_proto_rawDesc = "" +
 	"ʆ\x19\x00\xf2\x86\x19\x02\b\x01\x12<\n" +
 	"\x05Spend\x12\x18.credits.v1.SpendRequest\x1a\x13.credits.v1.Account\"\x04ʆ\x19\x00\x12C\n" +
 	"\tCreateKey\x12\x1c.credits.v1.CreateKeyRequest\x1a\x12.credits.v1.Secret\"\x04ʆ\x19\x00\x12O\n" +
-	"\rDeleteAccount\x12 .credits.v1.DeleteAccountRequest\x1a\x16.google.protobuf.Empty\"\x04ʆ\x19\x00BJZHgithub.com/rocketcycle/rocketcycle/test/guide/proto/credits/v1;creditsv1b\x06proto3"
+	"\rDeleteAccount\x12 .credits.v1.DeleteAccountRequest\x1a\x16.google.protobuf.Empty\"\x04ʆ\x19\x00BPZNgithub.com/rocketcycle/rocketcycle/examples/recipes/proto/credits/v1;creditsv1b\x06proto3"
 
 var (
 	file_credits_v1_credits_proto_rawDescOnce sync.Once

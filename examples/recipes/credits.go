@@ -1,4 +1,4 @@
-package guide
+package recipes
 
 import (
 	"bytes"
@@ -21,17 +21,16 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	pb "github.com/rocketcycle/rocketcycle/examples/recipes/proto/credits/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	pb "github.com/rocketcycle/rocketcycle/test/guide/proto/credits/v1"
 )
 
-// This file is the application that the guides' recipes for webhooks, secrets and cascades are taken from.
-
-func creditsApplication(client *http.Client) platform.Application {
+// Application sells prepaid credits. It sends webhooks with client, and accepts those that are signed with providerSecret.
+func Application(client *http.Client, providerSecret string) platform.Application {
 	credits := pb.NewCreditsService(Credits{})
 	credits.Routes = []service.Route{{Pattern: "POST /webhooks/payments", Public: true, Handler: payments(providerSecret)}}
 	return platform.Application{
@@ -40,8 +39,6 @@ func creditsApplication(client *http.Client) platform.Application {
 		Services: []platform.Service{credits},
 	}
 }
-
-const providerSecret = "known to the provider"
 
 func payments(secret string) func(txn.Runner) http.Handler {
 	return func(runner txn.Runner) http.Handler {
@@ -155,7 +152,7 @@ func (h Account) PostBalance(call concern.Call, a *pb.Account, in *pb.Amount) (*
 	if err != nil {
 		return nil, err
 	}
-	defer response.Body.Close()
+	defer func() { _ = response.Body.Close() }()
 	if response.StatusCode >= 300 {
 		return nil, fmt.Errorf("the webhook has responded with %d", response.StatusCode)
 	}
@@ -168,10 +165,10 @@ func sign(secret string, body []byte) string {
 	return hex.EncodeToString(mac.Sum(nil))
 }
 
-// publicClient returns a client that connects only to public addresses, and follows no redirects.
-func publicClient() *http.Client {
+// PublicClient returns a client that connects only to public addresses, and follows no redirects.
+func PublicClient() *http.Client {
 	dialer := &net.Dialer{Timeout: 10 * time.Second, Control: func(_, address string, _ syscall.RawConn) error {
-		if to, err := netip.ParseAddrPort(address); err != nil || !isPublic(to.Addr().Unmap().WithZone("")) {
+		if to, err := netip.ParseAddrPort(address); err != nil || !IsPublic(to.Addr().Unmap().WithZone("")) {
 			return fmt.Errorf("%s is not a public address", address)
 		}
 		return nil
@@ -186,7 +183,8 @@ func publicClient() *http.Client {
 	}
 }
 
-func isPublic(ip netip.Addr) bool {
+// IsPublic reports whether an address is outside of private and reserved networks.
+func IsPublic(ip netip.Addr) bool {
 	reserved := []string{
 		"0.0.0.0/8", "100.64.0.0/10", "168.63.129.16/32", "192.0.0.0/24", "198.18.0.0/15", "240.0.0.0/4", // used within clouds
 		"::/3", "2001::/32", "2002::/16", "8000::/1", // local, or translated to any IPv4 address

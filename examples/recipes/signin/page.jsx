@@ -5,8 +5,8 @@ import { useLiveList, useLiveQuery } from "@rocketcycle/client/react";
 import { UserManager } from "oidc-client-ts";
 import { StrictMode, useEffect, useLayoutEffect } from "react";
 import { createRoot } from "react-dom/client";
-import { RpgService } from "../../../examples/rpg/web/src/gen/rpg/v1/edge_pb.js";
-import { CharacterSchema } from "../../../examples/rpg/web/src/gen/rpg/v1/model_pb.js";
+import { RpgService } from "../../rpg/web/src/gen/rpg/v1/edge_pb.js";
+import { CharacterSchema } from "../../rpg/web/src/gen/rpg/v1/model_pb.js";
 
 const users = new UserManager({
   authority: `${location.origin}/id`,
@@ -18,7 +18,8 @@ const users = new UserManager({
 });
 
 /** For each list: how often its effects have mounted, the key of its latest token, and everything it has shown. */
-window.seen = Object.fromEntries(["socket", "http", "query"].map((id) => [id, { mounts: 0, kid: "", shown: [] }]));
+const seen = Object.fromEntries(["socket", "http", "query"].map((id) => [id, { mounts: 0, kid: "", shown: [] }]));
+window.seen = seen;
 
 function connect(id) {
   async function token({ refresh }) {
