@@ -39,7 +39,7 @@ func TestRemovalAppliesToTheNextLeasedRead(t *testing.T) {
 // Transactions commit between the read of an invoice and that of its reader's membership. The result must be one that
 // the reader was allowed to see at some moment.
 func TestLeasedReadPairsInstanceWithMembership(t *testing.T) {
-	rules, err := access.NewRules(teamv1.NewMember(members{}), teamv1.NewInvoice(nil))
+	rules, err := access.NewRules(teamv1.NewMember(nil), teamv1.NewInvoice(nil))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -9,121 +9,50 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
+	"github.com/rocketcycle/rocketcycle/pkg/membership"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
 	teamv1 "github.com/rocketcycle/rocketcycle/test/access/proto/team/v1"
 )
 
-// This file has the life cycle of an organization. docs/guide/members.md shows a part of it, and tells users to copy the rest.
+// This file tests package membership.
+
+var organizations = membership.New[*teamv1.Member](teamv1.NewMember(nil), teamv1.NewInvitation(nil), teamv1.Role_ADMIN)
 
 func (team) Found(tx txn.Tx, in *teamv1.Org) (*teamv1.Org, error) {
-	founder := teamv1.MemberKey{Org: tx.NewKey(), User: tx.Caller().Name}
-	teamv1.Members(tx).Trusted().Create(&teamv1.Member{Id: founder.String(), Role: teamv1.Role_ADMIN})
-	return teamv1.Orgs(tx).Trusted().Create(&teamv1.Org{Id: founder.Org, Name: in.GetName()}).Get()
+	id, err := organizations.Found(tx)
+	if err != nil {
+		return nil, err
+	}
+	return teamv1.Orgs(tx).Trusted().Create(&teamv1.Org{Id: id, Name: in.GetName()}).Get()
 }
 
 func (team) Invite(tx txn.Tx, in *teamv1.Invitation) (*teamv1.InvitationCode, error) {
-	if err := teamv1.Members(tx).RequireRole(in.GetOrg(), teamv1.Role_ADMIN); err != nil {
-		return nil, err
-	}
-	inviter, err := teamv1.Members(tx).Read(teamv1.MemberKey{Org: in.GetOrg(), User: tx.Caller().Name}).Get()
-	if err != nil {
-		return nil, err
-	}
-	code := fmt.Sprintf("%016x%016x", tx.Rand().Uint64(), tx.Rand().Uint64())
-	key, invitations := hashOf(code), teamv1.Invitations(tx)
-	invitations.ScheduleCall(key, "expire", teamv1.InvitationDelete(key).At(tx.Now().Add(7*24*time.Hour)))
-	invitations.Create(&teamv1.Invitation{
-		CodeHash: key, Org: in.GetOrg(), Role: in.GetRole(), Inviter: tx.Caller().Name, InviterRevision: inviter.GetRevision(),
-	})
-	return &teamv1.InvitationCode{Code: code}, nil
-}
-
-// hashOf returns the key of the invitation with a code. Keys appear in lists, logs and tools.
-func hashOf(code string) string {
-	return fmt.Sprintf("%x", sha256.Sum256([]byte(code)))
+	code, err := organizations.Invite(tx, in.GetOrg(), in.GetRole())
+	return &teamv1.InvitationCode{Code: code}, err
 }
 
 func (team) Accept(tx txn.Tx, in *teamv1.InvitationCode) (*teamv1.Member, error) {
-	invitation, err := teamv1.Invitations(tx).Trusted().Delete(hashOf(in.GetCode())).Get()
-	if err != nil {
-		return nil, err
-	}
-	teamv1.Invitations(tx).Trusted().CancelCall(invitation.GetCodeHash(), "expire")
-	// Without this check, an admin could keep a code, and return after her removal.
-	inviter, err := teamv1.Members(tx).Read(teamv1.MemberKey{Org: invitation.GetOrg(), User: invitation.GetInviter()}).Get()
-	if err != nil || inviter.GetRevision() != invitation.GetInviterRevision() {
-		return nil, txn.Errorf(errcode.NotFound, "the invitation is no longer valid")
-	}
-	key := teamv1.MemberKey{Org: invitation.GetOrg(), User: tx.Caller().Name}
-	return teamv1.Members(tx).Trusted().Create(&teamv1.Member{Id: key.String(), Role: invitation.GetRole()}).Get()
-}
-
-// members implements teamv1.MemberHandler.
-type members struct{}
-
-func (members) ValidateCreate(ctx concern.Context, m *teamv1.Member) error {
-	m.Revision = ctx.TxnID().String()
-	return nil
-}
-
-func (members) ValidateUpdate(ctx concern.Context, _, after *teamv1.Member) error {
-	after.Revision = ctx.TxnID().String()
-	return nil
+	return organizations.Accept(tx, in.GetCode())
 }
 
 func (team) SetRole(tx txn.Tx, in *teamv1.Member) (*teamv1.Member, error) {
-	key, err := teamv1.ParseMemberKey(in.GetId())
-	if err != nil {
-		return nil, err
-	}
-	if err := teamv1.Members(tx).RequireRole(key.Org, teamv1.Role_ADMIN); err != nil {
-		return nil, err
-	}
-	return keepAnAdmin(tx, teamv1.Members(tx).Trusted().Update(in, "role"))
+	return organizations.SetRole(tx, in.GetId(), in.GetRole())
 }
 
 func (team) Remove(tx txn.Tx, in *teamv1.Member) (*teamv1.Member, error) {
-	key, err := teamv1.ParseMemberKey(in.GetId())
-	if err != nil {
-		return nil, err
-	}
-	if err := teamv1.Members(tx).RequireRole(key.Org, teamv1.Role_ADMIN); err != nil {
-		return nil, err
-	}
-	return keepAnAdmin(tx, teamv1.Members(tx).Trusted().Delete(key))
+	return organizations.Remove(tx, in.GetId())
 }
 
 func (team) Leave(tx txn.Tx, in *teamv1.Ref) (*teamv1.Member, error) {
-	return keepAnAdmin(tx, teamv1.Members(tx).Trusted().Delete(teamv1.MemberKey{Org: in.GetId(), User: tx.Caller().Name}))
-}
-
-// keepAnAdmin returns the result of a change, or an error if it has left the organization without an admin.
-func keepAnAdmin(tx txn.Tx, change txn.Future[*teamv1.Member]) (*teamv1.Member, error) {
-	changed, err := change.Get()
-	if err != nil {
-		return nil, err
-	}
-	admins, err := teamv1.Members(tx).Admins(changed.Key().Org).Count().Get()
-	if err == nil && admins == 0 {
-		err = txn.Errorf(errcode.FailedPrecondition, "an organization needs an admin; appoint another one first")
-	}
-	return changed, err
+	return organizations.Leave(tx, in.GetId())
 }
 
 func (team) Dissolve(tx txn.Tx, in *teamv1.Ref) (*teamv1.Org, error) {
-	if _, err := teamv1.Members(tx).Trusted().Delete(teamv1.MemberKey{Org: in.GetId(), User: tx.Caller().Name}).Get(); err != nil {
+	if err := organizations.Dissolve(tx, in.GetId()); err != nil {
 		return nil, err
-	}
-	others, err := teamv1.Members(tx).OfOrg(in.GetId()).Count().Get()
-	if err != nil {
-		return nil, err
-	}
-	if others > 0 {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "only the last member can dissolve an organization")
 	}
 	return teamv1.Orgs(tx).Trusted().Delete(in.GetId()).Get()
 }
@@ -228,7 +157,8 @@ func TestStoredInvitationDoesNotAdmit(t *testing.T) {
 func TestRemovedAdminCannotReturnWithAnInvitation(t *testing.T) {
 	o := found(t)
 	o.as("mallory", o.acceptance("ann", teamv1.Role_ADMIN)).Ok()
-	others := hashOf(resultOf(o.invite("ann", teamv1.Role_ADMIN)).GetCode())
+	others := fmt.Sprintf("%x", sha256.Sum256([]byte(resultOf(o.invite("ann", teamv1.Role_ADMIN)).GetCode())))
+	concerntest.StartAs(t, o.Runner, teamUser("ann"), teamv1.InvitationRead(others).AsCaller()).Ok()
 	concerntest.StartAs(t, o.Runner, teamUser("mallory"), teamv1.InvitationRead(others).AsCaller()).Rejected(errcode.NotFound)
 	kept := o.acceptance("mallory", teamv1.Role_ADMIN)
 	o.as("ann", teamv1.TeamSetRole(member(o.id, "mallory", teamv1.Role_VIEWER))).Ok()
@@ -268,7 +198,7 @@ func TestStaffGetNoUselessInvitation(t *testing.T) {
 func TestUndefinedRoleIsRefusedAndGrantsNothing(t *testing.T) {
 	const undefined = teamv1.Role(99)
 	o := found(t)
-	o.as("bob", o.acceptance("ann", undefined)).Rejected(errcode.InvalidArgument, "role 99")
+	o.invite("ann", undefined).Rejected(errcode.InvalidArgument, "role 99")
 	o.as("bob", o.acceptance("ann", teamv1.Role_VIEWER)).Ok()
 	o.as("ann", teamv1.TeamSetRole(member(o.id, "bob", undefined))).Rejected(errcode.InvalidArgument, "role 99")
 

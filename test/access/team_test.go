@@ -80,10 +80,9 @@ func teamData() []proto.Message {
 func teamApplication() platform.Application {
 	app := platform.Application{
 		Name: "team",
-		Concerns: []platform.Concern{
-			teamv1.NewOrg(nil), teamv1.NewMember(members{}), teamv1.NewInvitation(nil),
-			teamv1.NewDoc(docs{}), teamv1.NewTask(nil), teamv1.NewInvoice(nil),
-		},
+		Concerns: append(organizations.Concerns(),
+			teamv1.NewOrg(nil), teamv1.NewDoc(docs{}), teamv1.NewTask(nil), teamv1.NewInvoice(nil),
+		),
 		Functions: []txn.Function{requireAdmin(), createDoc()},
 		Services:  []platform.Service{teamv1.NewTeam(team{})},
 	}

@@ -38,6 +38,7 @@ func targets() []target {
 	return []target{
 		{"proto", []string{"go", "go-grpc", "openapiv3", "vtproto"}},
 		{"pkg/accounts/internal/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
+		{"pkg/membership/testdata", []string{"go", "rkcy"}},
 		{"internal/base/codec/testdata", []string{"go", "vtproto"}},
 		{"examples/exchange/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"examples/presence/proto", []string{"go", "go-grpc"}},
