@@ -3,6 +3,7 @@
 //
 //   - A code block with a path after its language must be an exact excerpt of that file,
 //     apart from indentation. Those files are compiled and tested.
+//   - A page links to and quotes only files that the installed module has. The code for that is in examples/recipes.
 //   - A YAML block without a path must be a valid fragment of a platform file, and a proto
 //     block a valid fragment of a .proto file.
 //   - The commands in a "console" block are run against the rpg example, and must produce

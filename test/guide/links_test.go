@@ -44,6 +44,13 @@ func checkTarget(files fs.FS, name, anchor string) error {
 	return fmt.Errorf("%s has no section #%s", name, anchor)
 }
 
+// isUntracked reports whether a directory holds the output or the state of a tool.
+func isUntracked(dir string) bool {
+	base := path.Base(dir)
+	hidden := dir != "." && dir != ".github" && strings.HasPrefix(base, ".")
+	return hidden || dir == "build" || base == "node_modules" || base == "dist"
+}
+
 // brokenLinks describes each link or mention of a page whose target does not exist.
 func brokenLinks(t *testing.T, files fs.FS) (broken []string) {
 	t.Helper()
@@ -56,8 +63,7 @@ func brokenLinks(t *testing.T, files fs.FS) (broken []string) {
 		if err != nil {
 			return err
 		}
-		hidden := name != "." && name != ".github" && strings.HasPrefix(d.Name(), ".")
-		if d.IsDir() && (hidden || name == "build" || d.Name() == "node_modules" || d.Name() == "dist") {
+		if d.IsDir() && isUntracked(name) {
 			return fs.SkipDir
 		}
 		if d.IsDir() || !textFile.MatchString(name) {
