@@ -9,12 +9,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"net/http"
-	"net/netip"
-	"slices"
-	"syscall"
-	"time"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
@@ -24,13 +19,18 @@ import (
 	pb "github.com/rocketcycle/rocketcycle/examples/recipes/proto/credits/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/publichttp"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Application sells prepaid credits. It sends webhooks with client, and accepts those that are signed with providerSecret.
+// Application sells prepaid credits. It accepts the webhooks that are signed with providerSecret. client is nil except
+// in tests.
 func Application(client *http.Client, providerSecret string) platform.Application {
+	if client == nil {
+		client = publichttp.NewClient()
+	}
 	credits := pb.NewCreditsService(Credits{})
 	credits.Routes = []service.Route{{Pattern: "POST /webhooks/payments", Public: true, Handler: payments(providerSecret)}}
 	return platform.Application{
@@ -163,32 +163,4 @@ func sign(secret string, body []byte) string {
 	mac := hmac.New(sha256.New, []byte(secret))
 	mac.Write(body)
 	return hex.EncodeToString(mac.Sum(nil))
-}
-
-// PublicClient returns a client that connects only to public addresses, and follows no redirects.
-func PublicClient() *http.Client {
-	dialer := &net.Dialer{Timeout: 10 * time.Second, Control: func(_, address string, _ syscall.RawConn) error {
-		if to, err := netip.ParseAddrPort(address); err != nil || !IsPublic(to.Addr().Unmap().WithZone("")) {
-			return fmt.Errorf("%s is not a public address", address)
-		}
-		return nil
-	}}
-	return &http.Client{
-		Transport: &http.Transport{
-			DialContext: dialer.DialContext, MaxIdleConns: 1000, MaxResponseHeaderBytes: 64 << 10,
-			// A handshake outlasts its request, so a server that stays silent could use up the process's open files.
-			TLSHandshakeTimeout: 10 * time.Second,
-		},
-		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-	}
-}
-
-// IsPublic reports whether an address is outside of private and reserved networks.
-func IsPublic(ip netip.Addr) bool {
-	reserved := []string{
-		"0.0.0.0/8", "100.64.0.0/10", "168.63.129.16/32", "192.0.0.0/24", "198.18.0.0/15", "240.0.0.0/4", // used within clouds
-		"::/3", "2001::/32", "2002::/16", "8000::/1", // local, or translated to any IPv4 address
-	}
-	contains := func(prefix string) bool { return netip.MustParsePrefix(prefix).Contains(ip) }
-	return ip.IsGlobalUnicast() && !ip.IsPrivate() && !slices.ContainsFunc(reserved, contains)
 }

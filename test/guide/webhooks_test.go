@@ -1,23 +1,19 @@
 package guide
 
 import (
-	"context"
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptest"
-	"net/netip"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -193,48 +189,6 @@ func TestWebhookIsSignedAndRetriedWithItsID(t *testing.T) {
 	if len(bodies) != 10 || len(slices.Compact(slices.Clone(bodies))) != 1 || !json.Valid([]byte(bodies[0])) {
 		t.Errorf("the customer has received %q", bodies)
 	}
-}
-
-func TestPublicClientRefusesInternalAddresses(t *testing.T) {
-	for _, host := range []string{"localhost", "[::1]", "0.0.0.0", "[::ffff:127.0.0.1]"} {
-		request := must(http.NewRequestWithContext(t.Context(), http.MethodPost, "https://"+host, nil))
-		response, err := recipes.PublicClient().Do(request)
-		if err == nil {
-			_ = response.Body.Close()
-		}
-		if err == nil || !strings.Contains(err.Error(), "is not a public address") {
-			t.Errorf("%s: %v", host, err)
-		}
-	}
-	for want, addresses := range map[bool]string{
-		true: "203.0.113.1 2001:db8::1",
-		false: "10.0.0.1 169.254.169.254 100.100.100.200 168.63.129.16 192.0.0.192 198.18.0.1 240.0.0.1 " +
-			"64:ff9b::10.0.0.1 2002:a00:1:: ::10.0.0.1 fd00:ec2::254 fec0::1",
-	} {
-		for address := range strings.FieldsSeq(addresses) {
-			if recipes.IsPublic(netip.MustParseAddr(address)) != want {
-				t.Errorf("%s is public: %v", address, !want)
-			}
-		}
-	}
-}
-
-func TestPublicClientHangsUpOnSilentServer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		client := recipes.PublicClient()
-		own, server := net.Pipe()
-		defer server.Close()
-		client.Transport.(*http.Transport).DialContext = func(context.Context, string, string) (net.Conn, error) { return own, nil }
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		if response, err := client.Do(must(http.NewRequestWithContext(ctx, http.MethodPost, "https://silent.example", nil))); err == nil {
-			_ = response.Body.Close()
-		}
-		_ = server.SetReadDeadline(time.Now().Add(time.Minute))
-		if _, err := io.Copy(io.Discard, server); err != nil {
-			t.Errorf("the connection is still open: %v", err)
-		}
-	})
 }
 
 func TestEmptySecretAcceptsNoWebhook(t *testing.T) {
