@@ -103,6 +103,11 @@ func (r *migrationReviewer) Schema(ctx context.Context, conn *pgx.Conn, later st
 }
 
 func (r *migrationReviewer) Statement(ctx context.Context, conn *pgx.Conn, sql string, run func() error) error {
+	if disablesGuard.MatchString(sql) {
+		if err := r.requireStopped(ctx, "it disables the write guard"); err != nil {
+			return err
+		}
+	}
 	before, err := readLayouts(ctx, conn, r.mappings)
 	if err != nil {
 		return err
@@ -134,6 +139,8 @@ func (r *migrationReviewer) Statement(ctx context.Context, conn *pgx.Conn, sql s
 }
 
 var (
+	// disablesGuard matches the other ways to write a table without firing its guard.
+	disablesGuard = regexp.MustCompile(`(?i)\bDISABLE\s+TRIGGER\s+(?:ALL\b|USER\b|"?rkcy_)|\bsession_replication_role\b`)
 	// mayChangeValues and mayConstrain match the scripts that must not run unseen, even if the words are in a DO block.
 	mayChangeValues = regexp.MustCompile(`(?is)\bALTER\s+TABLE\b[^;]*\bTYPE\b|` + regexp.QuoteMeta(guardSetting))
 	mayConstrain    = regexp.MustCompile(`(?is)\bALTER\s+TABLE\b[^;]*\bADD\b[^;]*\b(?:CHECK|UNIQUE|REFERENCES|EXCLUDE)\b|` +
@@ -145,6 +152,8 @@ func (r *migrationReviewer) Unreviewable(ctx context.Context, sql string) error 
 	case mayConstrain.MatchString(sql):
 		return txn.Errorf(errcode.FailedPrecondition, "it adds a constraint or a trigger in a way that cannot be compared with the "+
 			"model and undone; use a statement of its own, without BEGIN or COMMIT, and give a concurrently built index a name")
+	case disablesGuard.MatchString(sql):
+		return r.requireStopped(ctx, "it disables the write guard")
 	case mayChangeValues.MatchString(sql):
 		return r.requireStopped(ctx, "it commits by itself, and changes a type or sets "+guardSetting)
 	}

@@ -67,6 +67,8 @@ func TestMigrationChangesValuesOnlyWithoutProcessors(t *testing.T) {
 		"ALTER TABLE first DROP big;\nALTER TABLE first ADD big bigint NOT NULL DEFAULT 0;",
 		"CREATE TABLE copy (LIKE first INCLUDING ALL);\nDROP TABLE first;\nALTER TABLE copy RENAME TO first;",
 		"SET LOCAL rkcy.writer = 'on';\nUPDATE first SET big = 0;",
+		"ALTER TABLE first DISABLE TRIGGER ALL;\nUPDATE first SET big = 0;\nALTER TABLE first ENABLE TRIGGER ALL;",
+		"SET LOCAL session_replication_role = replica;\nUPDATE first SET big = 0;",
 	} {
 		if err := p.migrate(script); !errors.Is(err, ErrChangesRows) || !strings.Contains(err.Error(), errProcessor.Error()) {
 			t.Errorf("%s\ngot %v, want a refusal", script, err)
