@@ -54,7 +54,8 @@ func newFlowSealer(keys [][]byte) (sealer flowSealer) {
 
 func (s flowSealer) seal(f *flow) (string, error) {
 	plain, err := json.Marshal(f)
-	return base64.RawURLEncoding.EncodeToString(s[0].Seal(nil, nil, plain, nil)), err
+	sealed := s[0].Seal(nil, nil, plain, nil) //nolint:gosec // the cipher draws its own nonce
+	return base64.RawURLEncoding.EncodeToString(sealed), err
 }
 
 // open returns nil unless token is a result of seal.

@@ -75,9 +75,12 @@ func (o *Organizations[M, R]) inviterRevision(tx txn.Tx, tenant string) (string,
 // keep a code, and return after her removal.
 func (o *Organizations[M, R]) Accept(tx txn.Tx, code string) (none M, _ error) {
 	o.refuseSaga(tx)
-	invitation, err := txn.Call(tx, o.invitationStep(hashOf(code), txn.CommandDelete, &rkcyv1.Empty{})).Get()
+	invitation, found, err := txn.Found(txn.Call(tx, o.invitationStep(hashOf(code), txn.CommandDelete, &rkcyv1.Empty{})).Get())
 	if err != nil {
 		return none, err
+	}
+	if !found {
+		return none, txn.Errorf(errcode.NotFound, "the invitation is unknown, used or expired")
 	}
 	fields := o.schema.invitation
 	tenant := getString(invitation, fields.tenant)

@@ -277,7 +277,8 @@ func TestWriteRuleFollowsMemberships(t *testing.T) {
 		"update": {rewrite.Step, [4]errcode.Code{allowed, allowed, denied, missing}},
 		"create": {teamv1.DocCreate(&teamv1.Doc{Id: "acme/new"}).Step, [4]errcode.Code{allowed, allowed, denied, denied}},
 		"create under a key that is taken": {
-			teamv1.DocCreate(&teamv1.Doc{Id: "acme/plan"}).Step, [4]errcode.Code{errcode.AlreadyExists, errcode.AlreadyExists, denied, denied},
+			teamv1.DocCreate(&teamv1.Doc{Id: "acme/plan"}).Step,
+			[4]errcode.Code{errcode.AlreadyExists, errcode.AlreadyExists, denied, denied},
 		},
 		"promote the viewer": {
 			teamv1.MemberUpdate(member("acme", "bob", teamv1.Role_ADMIN), "role").Step, [4]errcode.Code{denied, denied, denied, missing},

@@ -148,7 +148,7 @@ func (s *bankSite) downloadReport() {
 		text, _ := os.ReadFile(filepath.Join(dir, "report.txt"))
 		return strings.HasPrefix(string(text), "the report of account|")
 	})
-	page := must(http.Get(s.url))
+	page := must(http.Get(s.url)) //nolint:bodyclose // on the next line
 	defer page.Body.Close()
 	if got := page.Header.Get("Content-Security-Policy"); got != "frame-ancestors 'self'" {
 		s.t.Errorf("the page's policy is %q", got)
@@ -207,6 +207,7 @@ func (s *bankSite) resetPassword() {
 func (s *bankSite) getPastLockout() {
 	for status := 0; status != http.StatusTooManyRequests; {
 		guess := fmt.Sprintf(`{"email": %q, "password": "a wrong guess"}`, secondAddress)
+		//nolint:bodyclose // it is closed below
 		response := must(http.Post(s.url+"/auth/login", "application/json", strings.NewReader(guess)))
 		status = response.StatusCode
 		_ = response.Body.Close()

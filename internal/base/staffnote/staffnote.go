@@ -23,7 +23,7 @@ func New(format string, args ...any) string {
 }
 
 // developerPrefix begins the text of a note that an edge in development shows to end users too.
-const developerPrefix = "check the code: "
+const developerPrefix = "hint: "
 
 // ForDevelopers is like New for a note about a mistake that a developer is likely to meet while trying a page as an end user.
 func ForDevelopers(format string, args ...any) string { return New(developerPrefix+format, args...) }

@@ -110,7 +110,8 @@ func TestOnlyNewSchedulesMustSetMissed(t *testing.T) {
 	without, with := parse(`{name: bill, cron: "@daily", job: j}`), parse(`{name: bill, cron: "@daily", job: j, missed: all}`)
 	other := parse(`{name: other, cron: "@daily", job: j}`)
 	for _, published := range []platformfile.Config{parse(""), with, other} {
-		if err := without.CheckMissed(published.GetSchedules()); err == nil || !strings.Contains(err.Error(), "schedules[0].missed: is missing") {
+		err := without.CheckMissed(published.GetSchedules())
+		if err == nil || !strings.Contains(err.Error(), "schedules[0].missed: is missing") {
 			t.Errorf("after %v: got %v, want a refusal", published.GetSchedules(), err)
 		}
 		if err := with.CheckMissed(published.GetSchedules()); err != nil {

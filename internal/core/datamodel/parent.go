@@ -43,6 +43,5 @@ func (s *Concern) errHidden(step *rkcyv1.Step) error {
 		return err
 	}
 	return txn.Errorf(errcode.NotFound, "%s%s", txn.AsError(err).Message, staffnote.ForDevelopers(
-		"an end user can refer only to a %s that it sees; if that is not required, add Trusted() to each call that writes the child",
-		s.Definition.Name))
+		"an end user can refer only to a parent that it sees; if that is not required, add Trusted() to each call that writes the child"))
 }

@@ -1,6 +1,8 @@
 package datamodel
 
 import (
+	"strings"
+
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
@@ -112,6 +114,8 @@ func (s *Concern) refuse(caller txn.Caller, step *rkcyv1.Step, instance proto.Me
 func remedy(step *rkcyv1.Step) string {
 	call := step.GetCommand()
 	switch call {
+	case txn.CommandCreate, txn.CommandUpdate, txn.CommandUpsert, txn.CommandEnsure, txn.CommandDelete:
+		call = strings.ToUpper(call[:1]) + call[1:]
 	case txn.CommandSchedule:
 		call = "ScheduleCall"
 	case txn.CommandCancel:

@@ -43,7 +43,8 @@ func checkOrphanedTimer(call *modelapi.Call) *txn.Error {
 	if !slices.ContainsFunc(timers, func(t txnstate.NamedCall) bool { return t.Name == in.GetName() && t.Quota != caller }) {
 		return err
 	}
-	return txn.Errorf(errcode.PermissionDenied, "another caller has set this timer of %s %q%s", step.GetConcern(), step.GetKey(), remedy(step))
+	return txn.Errorf(errcode.PermissionDenied, "another caller has set this timer of %s %q%s",
+		step.GetConcern(), step.GetKey(), remedy(step))
 }
 
 // commandOf returns the command that a scheduled call makes, or nil if it calls one of the application's functions.

@@ -90,7 +90,8 @@ func listCalls(db Database, concern, key string) (calls []txnstate.NamedCall, _ 
 		for _, row := range rows {
 			t := &rkcyv1.Transaction{}
 			if err := codec.UnmarshalUntrusted(row.Txn, t); err != nil {
-				return nil, txn.Errorf(errcode.DataLoss, "the scheduled call %q of %s %q cannot be decoded: %w", row.Name, concern, key, err)
+				return nil, txn.Errorf(errcode.DataLoss, "the scheduled call %q of %s %q cannot be decoded: %w",
+					row.Name, concern, key, err)
 			}
 			switch id, _ := txnstate.IDFromBytes(t.GetId()); {
 			case t.GetScheduled().GetEndsWithInstance():

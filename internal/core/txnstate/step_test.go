@@ -63,7 +63,8 @@ func TestTimesAreRoundedTowardSafety(t *testing.T) {
 		t.Errorf("got %v, %v", got, err)
 	}
 	for start, want := range map[time.Time]int64{time.UnixMicro(1_000_200): 1001, {}: 0} {
-		if call, err := schedulePayload("n", txn.Step{Function: "f", NotBefore: start}, false); err != nil || call.GetNotBeforeMs() != want {
+		call, err := schedulePayload("n", txn.Step{Function: "f", NotBefore: start}, false)
+		if err != nil || call.GetNotBeforeMs() != want {
 			t.Errorf("%v: got %v, %v; want %d", start, call, err, want)
 		}
 	}

@@ -126,7 +126,8 @@ func TestMigrationAddsNoUnenforcedConstraint(t *testing.T) {
 			t.Fatalf("%s\nleaves the warnings %q, %v; want only that of the older constraint", script, got, err)
 		}
 	}
-	if err := p.migrate("ALTER TABLE first ADD rank int CHECK (rank > 0);", decent+";", "ALTER TABLE first DROP CONSTRAINT decent;"); err != nil {
+	if err := p.migrate("ALTER TABLE first ADD rank int CHECK (rank > 0);", decent+";",
+		"ALTER TABLE first DROP CONSTRAINT decent;"); err != nil {
 		t.Errorf("constraints that leave the model's columns free: %v", err)
 	}
 }

@@ -12,7 +12,8 @@ func TestRemoteDatabaseNeedsSSLMode(t *testing.T) {
 		"postgres://localhost:1,db:2/app", "postgres://localhost/app?host=db", "host=db password='hunter2 sslmode=disable'",
 		"postgres://localhost.example/app",
 	} {
-		if _, err := ParseDSN(dsn); err == nil || !strings.Contains(err.Error(), "add sslmode") || strings.Contains(err.Error(), "hunter2") {
+		_, err := ParseDSN(dsn)
+		if err == nil || !strings.Contains(err.Error(), "add sslmode") || strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("%s: got %v, want a refusal without the password", dsn, err)
 		}
 		if _, err := ParseDSN(WithDefaultSSLMode(dsn)); err != nil {
