@@ -42,7 +42,8 @@ func newCertificate(template *x509.Certificate, issuer *tls.Certificate) (string
 	if err != nil {
 		return "", err
 	}
-	return string(encodeCertificate(certificate)) + string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})), nil
+	// pgx looks for the key only in the first block of a file.
+	return string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})) + string(encodeCertificate(certificate)), nil
 }
 
 func encodeCertificate(der []byte) []byte {
@@ -129,7 +130,7 @@ func (p *project) certify(ctx context.Context, e engine) error {
 	if err != nil {
 		return err
 	}
-	// stack/tls.yaml explains the owner.
-	return e.reading(bytes.NewReader(archive)).once(ctx,
-		"--user", "0:999", "--entrypoint", "sh", "cli", "-c", embedded("stack/secrets.sh"), "secrets.sh", "certify", p.network())
+	// stack/tls.yaml explains the owner. Some engines give a new volume to the image's user, not to root.
+	return e.reading(bytes.NewReader(archive)).once(ctx, "--user", "0:999", "--cap-add", "DAC_OVERRIDE",
+		"--entrypoint", "sh", "cli", "-c", embedded("stack/secrets.sh"), "secrets.sh", "certify", p.network())
 }

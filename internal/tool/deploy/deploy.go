@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 )
 
 // deployment is one run of "rkcy deploy". Its steps are:
@@ -198,7 +200,7 @@ func (d *deployment) reconnect(ctx context.Context) error {
 		e := d.on(i, currentTag)
 		d.step("reconnecting the running version at %s", e.host)
 		if err := e.startApp(ctx); err != nil { // the new version may be the fix for that
-			d.printf("warning: %v", err)
+			_, _ = fmt.Fprintln(d.stdout, "warning:", terminal.Lines(err.Error()))
 		}
 		if i == 0 {
 			if err := e.up(ctx, "caddy"); err != nil {

@@ -8,6 +8,8 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 )
 
 func TestSecretsAreCreatedOnceAndAdminKeyStaysHere(t *testing.T) {
@@ -40,6 +42,9 @@ func TestCertificatesFitTheirServers(t *testing.T) {
 		roots := x509.NewCertPool()
 		roots.AppendCertsFromPEM([]byte(read(c.authority)))
 		if _, err := pair.Leaf.Verify(x509.VerifyOptions{Roots: roots, DNSName: c.name}); err != nil {
+			t.Error(err)
+		}
+		if _, err := pgclient.ParseDSN("postgres://10.0.0.3/app?sslmode=require&sslcert=" + c.file + "&sslkey=" + c.file); err != nil {
 			t.Error(err)
 		}
 	}
