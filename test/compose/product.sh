@@ -11,9 +11,10 @@ diagnose() {
 # name_stand_ins gives the stand-ins the names of the real images, so that no deployed file has to change.
 name_stand_ins() {
 	local image name
-	# The tag of Go's image comes from the project's go.mod.
-	podman tag localhost/stand-in/golang "golang:$(sed -nE 's/^toolchain go([0-9]+\.[0-9]+).*/\1/p' "$WORK/new/go.mod")-bookworm"
-	sed -nE 's/^(FROM| +image:) ([a-z/]+:[a-z0-9][^ ]+).*/\2/p' "$WORK"/old/{Dockerfile,compose.yaml} internal/tool/deploy/stack/* |
+	# The tag of Go's image comes from the project's go.mod. Version 0.1.0 has used all of it.
+	sed -nE 's/^toolchain go(([0-9]+\.[0-9]+).*)/\1\n\2/p' "$WORK"/{old,new}/go.mod |
+		xargs -I {} podman tag localhost/stand-in/golang 'golang:{}-bookworm'
+	sed -nE 's/^(FROM| +image:) ([a-z/]+:[a-z0-9][^ ]+).*/\2/p' internal/tool/deploy/{copied,stack}/* |
 		sort -u | while read -r image; do
 		name=${image%:*}
 		podman tag "localhost/stand-in/${name##*/}" "$image"
