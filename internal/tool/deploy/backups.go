@@ -105,5 +105,5 @@ func (s *session) backUp(ctx context.Context, alwaysFetch bool) error {
 	if err := first.once(ctx, "bucket", "copy"); err != nil {
 		return fmt.Errorf("copy the backup to the bucket: %w", err)
 	}
-	return nil
+	return expireFetched(time.Now()) // those from before there was a bucket
 }

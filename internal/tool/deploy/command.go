@@ -105,21 +105,23 @@ the newer version can run wait for it. To discard what a release has done to the
 }
 
 func (r runner) undo() *cobra.Command {
-	var yes bool
+	var yes, acceptLoss bool
 	cmd := &cobra.Command{
 		Use:   "undo [BACKUP]",
-		Short: "After a rollback, return all data to the moment before the release",
-		Long: `After a rollback, return all data to the moment before the release, or to the backup on the
+		Short: "Return the program and all data to the moment before a release",
+		Long: `Return the program and all data to the moment before the last release, or to the backup on the
 server that you name. All later transactions are lost, even correct ones.
 
 The command says what will be lost, and asks first. It keeps the old database under another name.`,
-		Example: "  go tool rkcy rollback && go tool rkcy undo",
+		Example: "  go tool rkcy undo",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: r.inSession(func(ctx context.Context, s *session, args []string) error {
-			return (&undoing{session: s, backup: cmp.Or(args...), yes: yes}).undo(ctx)
+			return (&undoing{session: s, backup: cmp.Or(args...), yes: yes, acceptLoss: acceptLoss}).undo(ctx)
 		}),
 	}
 	cmd.Flags().BoolVar(&yes, "yes", false, "skip the confirmation prompt")
+	cmd.Flags().BoolVar(&acceptLoss, "accept-loss", false,
+		"also give up the transactions between the backup and the release, if the log no longer has them")
 	return cmd
 }
 

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 )
 
 // deployment is one run of "rkcy deploy". Its steps are:
@@ -57,8 +58,8 @@ func (d *deployment) deploy(ctx context.Context) error {
 		return err
 	}
 	for _, step := range []func(context.Context) error{
-		d.inspect, d.build, d.checkServers, d.shareSecrets, d.checkFirstStart, d.startServers, d.restoreBackup,
-		d.checkProxy, d.checkRelease, d.backUpFirst, d.publish,
+		d.inspect, d.build, d.checkServers, d.checkSecrets, d.shareSecrets, d.checkFirstStart, d.startServers,
+		d.restoreBackup, d.checkProxy, d.checkRelease, d.backUpFirst, d.recordRelease, d.publish, d.recordRelease,
 	} {
 		if err := step(ctx); err != nil {
 			if d.isUpgrade() {
@@ -113,7 +114,16 @@ func (d *deployment) build(ctx context.Context) (err error) {
 
 // checkServers refuses a deployment that does not fit what the servers have.
 func (d *deployment) checkServers(context.Context) error {
+	// The settings are in Git, so an older commit brings older ones.
+	first := d.found[0].containers
+	deployed := strings.Count(first["kafka"].Config.Labels[networkLabel], ",") + 1
 	switch {
+	case deployed > len(d.Servers):
+		return fmt.Errorf("the deployment has %d servers, but %s lists %d; keep the newest version of that file, even for an older commit",
+			deployed, settingsFile, len(d.Servers))
+	case first["bucket"].exists() && d.Backups.Bucket == "":
+		return fmt.Errorf("the server copies its backups to a bucket, but %s names none; keep the newest version of that file, "+
+			`or run "go tool rkcy compose rm --stop --force bucket", and empty the bucket yourself`, settingsFile)
 	case len(d.Servers) > 1 && !d.isUpgrade():
 		return fmt.Errorf("all servers are new; deploy with only the first in %s, and without a replication_factor in %s, "+
 			"and add the others afterwards", settingsFile, platformFile)
@@ -124,20 +134,25 @@ func (d *deployment) checkServers(context.Context) error {
 		`deploy without it, which also replaces a lost server or database, or use "rkcy undo" after a bad release`)
 }
 
-func (d *deployment) shareSecrets(ctx context.Context) error {
-	// The first server that has secrets has the newest.
+// checkSecrets compares our secrets with those of the first server that has any, which are the newest.
+func (d *deployment) checkSecrets(ctx context.Context) error {
+	// Nothing has used the secrets that a refused first deployment has left. They must not take the place of the real ones.
+	if !d.isUpgrade() && !d.found[0].containers["postgres"].exists() {
+		return nil
+	}
 	for i := range d.Servers {
 		theirs, err := d.on(i, nextTag).secrets(ctx)
 		if err != nil {
 			return err
 		}
 		if len(theirs) > 0 {
-			if err := checkSecrets(i, theirs); err != nil {
-				return err
-			}
-			break
+			return checkSecrets(i, theirs)
 		}
 	}
+	return nil
+}
+
+func (d *deployment) shareSecrets(ctx context.Context) error {
 	created, err := d.createSecrets()
 	if err != nil {
 		return fmt.Errorf("create the secrets: %w", err)
@@ -243,7 +258,11 @@ func (d *deployment) backUpFirst(ctx context.Context) error {
 func (d *deployment) publish(ctx context.Context) error {
 	d.step("migrating the database, and publishing the configuration")
 	e := d.on(0, nextTag).noticing(d.stdout)
-	if err := e.cli(ctx, "db", "migrate"); err != nil {
+	switch err := e.cli(ctx, "db", "migrate"); {
+	case says(err, pg.ErrChangesRows):
+		return fmt.Errorf("db migrate: %w\n"+
+			"to apply it, run \"go tool rkcy compose --server N stop app\" for each server, and deploy again", err)
+	case err != nil:
 		return fmt.Errorf("db migrate: %w", err)
 	}
 	if err := e.cli(ctx, "platform", "update", "--reason", "rkcy deploy of commit "+d.commit); err != nil {
@@ -264,6 +283,24 @@ func (d *deployment) isRelease(ctx context.Context, index int) (bool, error) {
 	return commit != d.commit || !identifiesSources, err
 }
 
+// recordRelease marks the backup to which an undo returns, with the present time. It runs before the migrations, which may
+// fail halfway, and again after them, so that an undo keeps the transactions that were made meanwhile.
+func (d *deployment) recordRelease(ctx context.Context) error {
+	first := d.found[0]
+	// After an interruption, the new version may have run before this backup.
+	if d.safetyBackup == "" || bareID(first.containers["app"].Image) == first.images[nextTag] {
+		return nil
+	}
+	release, err := d.isRelease(ctx, 0)
+	if err == nil && release {
+		err = d.on(0, nextTag).script(ctx, "backup.sh", "release", d.safetyBackup, first.images[currentTag])
+	}
+	if err != nil {
+		return fmt.Errorf("record the release: %w", err)
+	}
+	return nil
+}
+
 // replace starts the new version on each server. If it fails on one, all go back to the previous version.
 func (d *deployment) replace(ctx context.Context) (err error) {
 	releases := make([]bool, len(d.Servers))
@@ -271,13 +308,6 @@ func (d *deployment) replace(ctx context.Context) (err error) {
 		releases[i], err = d.isRelease(ctx, i)
 		if err != nil {
 			return err
-		}
-	}
-	// After an interruption, the new version may have run before this backup.
-	first := d.found[0]
-	if releases[0] && d.safetyBackup != "" && bareID(first.containers["app"].Image) != first.images[nextTag] {
-		if err := d.on(0, nextTag).script(ctx, "backup.sh", "release", d.safetyBackup, first.images[currentTag]); err != nil {
-			return fmt.Errorf("record the release: %w", err)
 		}
 	}
 	for i := range d.Servers {
@@ -323,11 +353,6 @@ func (d *deployment) finish(ctx context.Context) error {
 	first := d.on(0, currentTag)
 	if err := first.up(ctx, "caddy"); err != nil {
 		return err
-	}
-	if d.Backups.Bucket == "" && d.found[0].containers["bucket"].exists() {
-		if err := first.docker(ctx, "rm", "--force", d.found[0].containers["bucket"].ID); err != nil {
-			return fmt.Errorf("stop the copies to the bucket: %w", err)
-		}
 	}
 	for i := range d.Servers {
 		e := d.on(i, currentTag)

@@ -138,6 +138,30 @@ func TestBucketReplacesFetchAndNeedsItsSecrets(t *testing.T) {
 	f.wantCalls("bucket get monday", "log recover", "bucket copy")
 }
 
+func TestOlderSettingsAreRefused(t *testing.T) {
+	f := enterProject(t, "domain: one")
+	f.grow("v1")
+	write(t, settingsFile, "domain: one")
+	f.refuses("deploy", "has 3 servers")
+
+	write(t, settingsFile, threeServers)
+	bucket := container{ID: "bucket"}
+	bucket.Config.Labels = map[string]string{serviceLabel: "bucket"}
+	f.servers["one"].containers["bucket"] = bucket
+	f.refuses("deploy", "names none")
+}
+
+func TestRefusedFirstDeploymentDoesNotBlockRealSecrets(t *testing.T) {
+	f := enterProject(t, "domain: one")
+	write(t, "backups/2027-01-01/manifest.json", "{}")
+	f.refuses("deploy", "--restore")
+	write(t, "secrets/"+backupsPasswordFile, "the real one")
+	f.must("deploy --restore backups/2027-01-01")
+	if got := read(f.path("one", "secrets/"+backupsPasswordFile)); got != "the real one" {
+		t.Errorf("the server has %q", got)
+	}
+}
+
 func TestImageHasCommitAndOurDockerfileUnlessProjectHasItsOwn(t *testing.T) {
 	f := enterProject(t, "domain: one")
 	write(t, "Dockerfile", strings.ReplaceAll(copiedFile("Dockerfile.tmpl", "shop"), "\n", "\r\n"))

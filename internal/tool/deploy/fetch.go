@@ -107,6 +107,9 @@ func extract(r io.Reader, dir string) (map[string]string, error) {
 // those that the user has renamed.
 func expireFetched(newest time.Time) error {
 	entries, err := os.ReadDir(backupsDir)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
 	if err != nil {
 		return err
 	}

@@ -134,6 +134,6 @@ func copySources(checkout fs.FS, root string) error {
 		if err := os.MkdirAll(filepath.Dir(target), 0o750); err != nil {
 			return err
 		}
-		return os.WriteFile(target, content, 0o600) //nolint:gosec // the path comes from walking the checkout
+		return os.WriteFile(target, content, 0o600)
 	})
 }

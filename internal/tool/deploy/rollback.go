@@ -25,18 +25,14 @@ func (s *session) rollBack(ctx context.Context) error {
 	holder := slices.IndexFunc(found, func(has inventory) bool { return has.images[target] != "" })
 	if holder < 0 {
 		return errors.New("there is no previous version; only the one before the last deployment is kept, and only until a rollback. " +
-			"Check out an older commit, and deploy it")
+			"Deploy an older commit, but keep the newest " + settingsFile)
 	}
 	commit, err := s.on(holder, target).commitOf(ctx, s.image(target))
 	if err != nil {
 		return err
 	}
-	for i, has := range found {
-		if has.images[target] == "" { // the server has been added or replaced since
-			if err := s.copyImage(ctx, s.image(target), holder, i); err != nil {
-				return err
-			}
-		}
+	if err := s.spreadImage(ctx, found, target, holder); err != nil {
+		return err
 	}
 	for i := range s.Servers {
 		e := s.on(i, target)
@@ -63,6 +59,19 @@ func (s *session) rollBack(ctx context.Context) error {
 func (has inventory) isHalfDeployed() bool {
 	running := bareID(has.containers["app"].Image)
 	return running != "" && running == has.images[nextTag] && running != has.images[currentTag]
+}
+
+// spreadImage copies the image with a tag from one server to those that have been added or replaced since it was built.
+func (s *session) spreadImage(ctx context.Context, found []inventory, tag string, holder int) error {
+	for i, has := range found {
+		if has.images[tag] != "" {
+			continue
+		}
+		if err := s.copyImage(ctx, s.image(tag), holder, i); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (s *session) copyImage(ctx context.Context, image string, from, to int) error {

@@ -62,12 +62,37 @@ func TestWaitingCallsBlockOnlyVersionThatNewlyLacksThem(t *testing.T) {
 	f.wantRunning("fix")
 }
 
+func TestUndoNeedsNoRollback(t *testing.T) {
+	f := enterProject(t, "domain: one")
+	f.deploy("v1")
+	f.refuses("undo --yes", "name one")
+	f.deploy("v2")
+	f.fail = "--dry-run"
+	f.refuses("undo --yes", "nothing was changed")
+	f.wantRunning("v2")
+	f.fail = ""
+	f.must("undo --yes --accept-loss")
+	f.wantCalls("one previous cli log recover --dry-run", "tag shop:previous shop:current", "rkcy undo --accept-loss")
+	f.wantRunning("v1")
+}
+
+func TestUndoAfterFailedMigrationKeepsRunningVersion(t *testing.T) {
+	f := enterProject(t, "domain: one")
+	f.deploy("v1")
+	f.deploy("v2")
+	f.version, f.fail = "v3", "db migrate"
+	f.refuses("deploy", "was not replaced")
+	f.fail = ""
+	f.must("undo --yes")
+	f.wantCalls("T000004Z-before-release")
+	f.wantRunning("v2")
+}
+
 func TestUndoAsksAndReturnsToMomentOfRelease(t *testing.T) {
 	f := enterProject(t, "domain: one")
 	f.deploy("v1")
 	f.deploy("v2")
 	f.deploy("v2") // the backup before this one has the damage
-	f.refuses("undo", `run "go tool rkcy rollback" first`)
 	f.refuses("undo ../secrets", "has no backup")
 	f.must("rollback")
 

@@ -22,8 +22,6 @@ const (
 )
 
 // Files in secretsDir.
-//
-//nolint:gosec // names, not credentials
 const (
 	postgresPasswordFile = "postgres.password"
 	// backupsPasswordFile encrypts the backups in the bucket.

@@ -125,8 +125,8 @@ func checkSecrets(index int, theirs checksums) error {
 		return nil
 	}
 	return fmt.Errorf("this copy of %s/ is out of date, and deploying it could bring back a revoked key:\n%s\n"+
-		"Save your own changes, fetch the server's secrets with this command, deploy, and then repeat your changes:\n"+
-		"mkdir -p -m 0700 %[1]s && "+
+		"This command saves your copy, and fetches the server's. Then deploy, and repeat your own changes:\n"+
+		"mkdir -p -m 0700 %[1]s backups && cp -R %[1]s backups/secrets-$(date +%%s) && "+
 		"go tool rkcy compose --server %[3]d run --rm -T --entrypoint tar cli -c -C /secrets . | tar -x -C %[1]s",
 		secretsDir, strings.Join(problems, "\n"), index+1)
 }

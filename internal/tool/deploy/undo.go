@@ -30,7 +30,12 @@ type undoing struct {
 
 	// backup is the name of the backup to return to. The default is that from before the last release.
 	backup string
-	yes    bool
+	// acceptLoss returns to the backup itself, without what the log has up to the release.
+	acceptLoss bool
+	yes        bool
+
+	// tag is that of the version which will run afterwards.
+	tag string
 }
 
 func (u *undoing) undo(ctx context.Context) error {
@@ -43,9 +48,21 @@ func (u *undoing) undo(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	b, err := u.choose(shelf, found[0].images[currentTag])
+	b, err := u.choose(shelf, found[0].images)
 	if err != nil {
 		return err
+	}
+	if u.acceptLoss {
+		b.replaced = ""
+	}
+	// The previous version may be unable to start before the undo, so a rollback cannot be a precondition.
+	u.tag = currentTag
+	switch {
+	case b.image != "" && b.image == found[0].images[previousTag]:
+		u.tag = previousTag
+		u.printf("The version before the last deployment will run again.")
+	case b.image != found[0].images[currentTag]:
+		u.printf("The present version will keep running, and its migrations will be applied to the backup.")
 	}
 	kept := keptPrefix + notInDatabaseName.ReplaceAllString(strings.ToLower(strings.TrimSuffix(b.name, beforeRelease)), "")
 	if err := u.confirm(b, kept, shelf.now); err != nil {
@@ -58,12 +75,20 @@ func (u *undoing) undo(ctx context.Context) error {
 	} else {
 		options = append(options, "--accept-loss")
 	}
+	if err := u.spreadImage(ctx, found, u.tag, 0); err != nil {
+		return err
+	}
 	if err := u.prepare(ctx, kept, options); err != nil {
 		return errors.Join(err, u.startProgram(context.WithoutCancel(ctx)))
 	}
+	if u.tag == previousTag { // from here on, the newer version must not start, even after an interruption
+		if err := u.demote(ctx); err != nil {
+			return fmt.Errorf("%w\nthe program is stopped; to finish, run the same command again", err)
+		}
+	}
 	u.step("restoring %s", b.name)
 	if err := first.noticing(u.stdout).recoverLog(ctx, options...); err != nil {
-		return fmt.Errorf("%w\nthe program is stopped; to finish, run \"go tool rkcy undo %s\"", err, b.name)
+		return fmt.Errorf("%w\nthe program is stopped; to finish, run the same command again", err)
 	}
 	if err := u.startProgram(ctx); err != nil {
 		return fmt.Errorf("the data is restored, but: %w", err)
@@ -75,18 +100,19 @@ func (u *undoing) undo(ctx context.Context) error {
 	return nil
 }
 
-// choose returns the backup to return to. image is the ID of the version that is running.
-func (u *undoing) choose(s shelf, image string) (storedBackup, error) {
+// choose returns the backup to return to. images has the IDs of the versions that the server has.
+func (u *undoing) choose(s shelf, images map[string]string) (storedBackup, error) {
 	var names []string
 	for _, b := range slices.Backward(s.backups) {
-		if b.name == u.backup || u.backup == "" && b.image != "" && b.image == image {
+		hasItsVersion := b.image != "" && (b.image == images[currentTag] || b.image == images[previousTag])
+		if b.name == u.backup || u.backup == "" && hasItsVersion {
 			return b, nil
 		}
 		names = append(names, b.name)
 	}
 	problem := fmt.Sprintf("the server has no backup %q", u.backup)
 	if u.backup == "" {
-		problem = `no release has replaced the running version in the last week; run "go tool rkcy rollback" first, or name a backup`
+		problem = "no backup is from just before a release that can be undone; name one"
 	}
 	return storedBackup{}, fmt.Errorf("%s. The backups are:\n%s", problem, cmp.Or(strings.Join(names, "\n"), "none"))
 }
@@ -119,7 +145,7 @@ func (u *undoing) prepare(ctx context.Context, kept string, options []string) er
 			return fmt.Errorf("stop the program: %w", err)
 		}
 	}
-	first := u.on(0, currentTag)
+	first := u.on(0, u.tag)
 	databases, err := first.databases(ctx)
 	if err != nil {
 		return err

@@ -22,7 +22,7 @@ take() {
 # expire removes the backups that are a week old, which an erasure relies on. Of today's regular ones, it keeps the first
 # and the last, so that a short interval cannot fill the disk.
 expire() {
-	find . -mindepth 1 -maxdepth 1 ! -name '.*' -mtime +6 -exec rm -r {} +
+	find . -mindepth 1 -maxdepth 1 \( -name .restore -o ! -name '.*' \) -mtime +6 -exec rm -r {} +
 	find . -mindepth 1 -maxdepth 1 -name "$(date -u +%F)T*Z" | sort | sed '1d;$d' | xargs -r rm -r
 }
 
