@@ -24,7 +24,8 @@ func withNotify(t *testing.T, concerns []rkcyimpl.Concern, name string) (*concer
 	attempts := new(int)
 	empty := func() proto.Message { return &teamv1.Ref{} }
 	call := func(concern.Call, proto.Message, proto.Message) (proto.Message, error) {
-		if *attempts++; *attempts == 1 {
+		*attempts++
+		if *attempts == 1 {
 			return nil, txn.Errorf(errcode.Unavailable, "try again")
 		}
 		return empty(), nil

@@ -59,7 +59,8 @@ type migrationReviewer struct {
 }
 
 func (r *migrationReviewer) Begin(ctx context.Context, conn *pgx.Conn) (err error) {
-	if r.initial, err = readLayouts(ctx, conn, r.mappings); err != nil {
+	r.initial, err = readLayouts(ctx, conn, r.mappings)
+	if err != nil {
 		return err
 	}
 	broken, err := r.constraints(ctx, conn)
@@ -131,11 +132,12 @@ func (r *migrationReviewer) Statement(ctx context.Context, conn *pgx.Conn, sql s
 		}
 	}
 	var unguarded bool
-	err = conn.QueryRow(ctx, `SELECT current_setting($1, true) IS NOT DISTINCT FROM 'on'`, guardSetting).Scan(&unguarded)
+	err = conn.QueryRow(ctx, `SELECT current_setting($1, true) IS NOT DISTINCT FROM 'on'
+    OR current_setting('session_replication_role') = 'replica'`, guardSetting).Scan(&unguarded)
 	if err != nil || !unguarded {
 		return err
 	}
-	return r.requireStopped(ctx, "it sets "+guardSetting)
+	return r.requireStopped(ctx, "it sets "+guardSetting+" or session_replication_role")
 }
 
 var (

@@ -85,7 +85,8 @@ func UpReviewed(ctx context.Context, dsn string, migrations fs.FS, logger *slog.
 					return err
 				}
 				if reviewer != nil {
-					if m.review, err = newReview(ctx, pool, reviewer, app); err != nil {
+					m.review, err = newReview(ctx, pool, reviewer, app)
+					if err != nil {
 						return err
 					}
 					app.review = m.review

@@ -95,7 +95,8 @@ func keyNames(message string) map[string]string {
 // given the Go name of its message. No other message in the package should have one of these names.
 func GoNames(message string) []string {
 	c := &concernModel{message: &protogen.Message{GoIdent: protogen.GoIdent{GoName: message}}}
-	return append(slices.AppendSeq(slices.Collect(maps.Keys(c.goNames())), maps.Keys(keyNames(message))), plural(message))
+	names := slices.AppendSeq(slices.Collect(maps.Keys(c.goNames())), maps.Keys(keyNames(message)))
+	return append(names, plural(message), "New"+message)
 }
 
 // methodName returns name, with underscores appended until no field of the message uses it. protoc-gen-go resolves

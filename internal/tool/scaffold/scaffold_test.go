@@ -22,7 +22,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/cli"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
-	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 )
@@ -352,7 +351,7 @@ func TestPageLinksToPortalAndAPI(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, address := range []string{"http://" + node.DefaultPortalAddr + "/", "/openapi.json"} {
+	for _, address := range []string{"/dev/portal", "/openapi.json"} {
 		if !bytes.Contains(page, []byte(`<a href="`+address+`">`)) {
 			t.Errorf("the page has no link to %s", address)
 		}

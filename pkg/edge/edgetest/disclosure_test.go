@@ -101,8 +101,9 @@ func TestOnlyStaffLearnTheRemedy(t *testing.T) {
 			service.Route{Pattern: "POST /users/{name}", EndUsers: true, Handler: failing},
 			service.Route{Pattern: "POST /staff/{name}", Handler: failing}),
 	})
+	key := "k"
 	post := func(p auth.Principal, path string) string {
-		got, _ := send(t, http.MethodPost, e.URL()+path, "", "Authorization", "Bearer "+e.Token(p), "Idempotency-Key", "k")
+		got, _ := send(t, http.MethodPost, e.URL()+path, "", "Authorization", "Bearer "+e.Token(p), "Idempotency-Key", key)
 		return got
 	}
 	ann, hasty, admin := auth.Principal{Name: "ann"}, auth.Principal{Name: "hasty"}, auth.Principal{Name: "root", Role: auth.Admin}
@@ -123,6 +124,7 @@ func TestOnlyStaffLearnTheRemedy(t *testing.T) {
 	if got := post(admin, "/users/quoted"); !strings.Contains(got, "partition") {
 		t.Errorf("an admin gets %s", got)
 	}
+	key = "unused" // a final answer above has closed the other one
 	post(ann, "/users/first1")
 	if got := post(ann, "/users/second"); !strings.Contains(got, "was used with another request") || strings.Contains(got, "jwt:ann") {
 		t.Errorf("a reused key gets %s", got)
