@@ -48,7 +48,7 @@ func (r Release) Source(t testing.TB) string {
 	return r.Cached(t, "source", func(dir string) {
 		root := Checkout(t)
 		if exec.CommandContext(t.Context(), "git", "-C", root, "cat-file", "-e", r.Commit+"^{commit}").Run() != nil {
-			t.Fatalf("this clone lacks commit %s, which is release %s; run \"git fetch --unshallow\"", r.Commit, r.Version)
+			t.Fatalf("this clone lacks commit %s, which is release %s; run git fetch --unshallow", r.Commit, r.Version)
 		}
 		archive := filepath.Join(t.TempDir(), "source.tar")
 		Run(t, root, "git", "archive", "-o", archive, r.Commit)
