@@ -93,7 +93,8 @@ func TestDevRepeatsFailedStepWithoutChange(t *testing.T) {
 
 func TestDevBuildsAfterEachChange(t *testing.T) {
 	for file, want := range map[string]bool{
-		"notes.txt": false, "db/00002_new.sql": true, "db/00001_embedded.sql": true, "db/embed.go": true, "main.go": true, "build/app": true,
+		"notes.txt": false, "db/00002_new.sql": true, "db/00001_embedded.sql": true, "db/embed.go": true,
+		"main.go": true, "build/app": true,
 	} {
 		t.Chdir(t.TempDir())
 		write := func(name, text string) {
