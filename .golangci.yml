@@ -64,6 +64,10 @@ linters:
     rules:
       - path: _test\.go
         linters: [gosec, errcheck, containedctx, forbidigo]
+      # The paths come from the developer's own environment, and lead to the cache of released programs.
+      - path: ^test/internal/release/
+        text: G703
+        linters: [gosec]
       # A reading of the clock is rounded down: time.Now().UnixMilli(), now.UnixMilli().
       - text: '\b(Now\(\)|now)\.Unix(Milli)?`'
         linters: [forbidigo]

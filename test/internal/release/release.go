@@ -52,7 +52,7 @@ func (r Release) Source(t testing.TB) string {
 		}
 		archive := filepath.Join(t.TempDir(), "source.tar")
 		Run(t, root, "git", "archive", "-o", archive, r.Commit)
-		if err := os.Mkdir(dir, 0o750); err != nil { //nolint:gosec // the path is in the user's cache
+		if err := os.Mkdir(dir, 0o750); err != nil {
 			t.Fatal(err)
 		}
 		Run(t, dir, "tar", "-x", "-f", archive)
@@ -97,13 +97,13 @@ func (r Release) Cached(t testing.TB, name string, create func(path string)) str
 	}
 	path := filepath.Join(cache, "rocketcycle", "releases", r.Commit, name)
 	defer Lock(t, path+".lock")()
-	if _, err := os.Stat(path); err == nil { //nolint:gosec // the path is in the user's cache
+	if _, err := os.Stat(path); err == nil {
 		return path
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		t.Fatal(err)
 	}
 	partial := path + ".partial"
-	if err := os.RemoveAll(partial); err != nil { //nolint:gosec // the path is in the user's cache
+	if err := os.RemoveAll(partial); err != nil {
 		t.Fatal(err)
 	}
 	create(partial)
