@@ -164,22 +164,24 @@ func (s *Concern) execute(c *Command, call *modelapi.Call, p *permit, out *model
 		listed = s.positions(room[:0], w.Decoded)
 	}
 	published := call.Arena.Messages()
-	ctx := s.Context(call.Visit, key, call.Config, published)
-	var after, result proto.Message
+	var ctx concern.Context
+	s.setContext(&ctx, call.Visit, key, call.Config, published)
+	var h handled
 	if p.restricted {
-		after, result, err = s.runRestricted(ctx, call.Visit, c, w, p)
+		h.after, h.result, err = s.runRestricted(&ctx, call.Visit, c, w, p)
 	} else {
-		after, result, err = s.call(ctx, call.Visit, c, w, w.Decoded, call.Step.GetPayload())
+		h.after, h.result, err = s.call(&ctx, call.Visit, c, w, w.Decoded, call.Step.GetPayload())
 	}
 	if err != nil {
 		return d, txn.AsError(err)
 	}
 	if !c.readOnly {
-		if d = s.checkAfter(call, after); d.stops() {
+		if d = s.checkAfter(call, h.after); d.stops() {
 			return d, nil
 		}
 	}
-	return d, s.describe(c, call, handled{after: after, result: result, published: *published}, listed, out)
+	h.published = *published
+	return d, s.describe(c, call, &h, listed, out)
 }
 
 // handled is what a handler has produced. after is nil if it has deleted the instance.
@@ -189,7 +191,7 @@ type handled struct {
 }
 
 // describe validates what a handler has produced, and fills in out. listed has the instance's former positions in its indexes.
-func (s *Concern) describe(c *Command, call *modelapi.Call, h handled, listed []position, out *modelapi.Effect) error {
+func (s *Concern) describe(c *Command, call *modelapi.Call, h *handled, listed []position, out *modelapi.Effect) error {
 	w, key, after, result := call.Instance, call.Step.GetKey(), h.after, h.result
 	events, err := s.events(c, h.published)
 	if err != nil {
@@ -318,12 +320,17 @@ func (s *Concern) write(
 
 // Context returns the context for the handlers that a visit runs on the instance with the given key. config is nil or
 // a *handlerctx.ConfigSet. events, if not nil, receives what they publish.
-func (s *Concern) Context(v *rkcyv1.Visit, key string, config any, events *[]proto.Message) concern.Context {
-	set, _ := config.(*handlerctx.ConfigSet)
-	return concern.Context(handlerctx.New(handlerctx.Inputs{
-		TxnID: txn.ID(v.GetTxn().GetId()), Concern: s.Definition.Name, Key: key,
-		Effective: time.UnixMilli(txnstate.EffectiveTimeMs(v)).UTC(),
-		Caller:    txnstate.CallerOf(v.GetTxn()),
-		Config:    set, Events: events, Tracker: txnstate.TrackerOf(v),
-	}))
+func (s *Concern) Context(v *rkcyv1.Visit, key string, config any, events *[]proto.Message) (ctx concern.Context) {
+	s.setContext(&ctx, v, key, config, events)
+	return ctx
+}
+
+// setContext is like Context. A context is large, so each call would otherwise copy it several times.
+func (s *Concern) setContext(ctx *concern.Context, v *rkcyv1.Visit, key string, config any, events *[]proto.Message) {
+	in := (*handlerctx.Context)(ctx).Inputs()
+	in.TxnID, in.Concern, in.Key = txn.ID(v.GetTxn().GetId()), s.Definition.Name, key
+	in.Effective = time.UnixMilli(txnstate.EffectiveTimeMs(v)).UTC()
+	in.Caller = txnstate.CallerOf(v.GetTxn())
+	in.Config, _ = config.(*handlerctx.ConfigSet)
+	in.Events, in.Tracker = events, txnstate.TrackerOf(v)
 }

@@ -19,7 +19,7 @@ import (
 
 // call runs a command on instance, the decoded value of w.Current. It returns the instance to store, and the result.
 func (s *Concern) call(
-	ctx concern.Context, v *rkcyv1.Visit, c *Command, w *modelapi.Copy, instance proto.Message, payload []byte,
+	ctx *concern.Context, v *rkcyv1.Visit, c *Command, w *modelapi.Copy, instance proto.Message, payload []byte,
 ) (after, result proto.Message, err error) {
 	stored := w.Current
 	// If an earlier call of this transaction has encoded the value, it has found out already that there are no unknown fields.
@@ -29,7 +29,7 @@ func (s *Concern) call(
 	if mayHaveUnknown {
 		unknown = instance.ProtoReflect().GetUnknown()
 	}
-	after, result, err = c.run(ctx, instance, payload)
+	after, result, err = c.run(*ctx, instance, payload)
 	if err != nil { // a handler or a validator has refused; the built-in checks have no transient errors
 		return nil, nil, txnstate.ApplicationError(err)
 	}

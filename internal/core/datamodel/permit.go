@@ -114,7 +114,7 @@ func (s *Concern) prepareUpdate(caller txn.Caller, instance proto.Message, raw [
 
 // runRestricted is like call for a step with a restricted permit.
 func (s *Concern) runRestricted(
-	ctx concern.Context, v *rkcyv1.Visit, c *Command, w *modelapi.Copy, p *permit,
+	ctx *concern.Context, v *rkcyv1.Visit, c *Command, w *modelapi.Copy, p *permit,
 ) (after, result proto.Message, err error) {
 	instance := w.Decoded
 	if c.readOnly && p.level < access.Full { // not even the outcome of the command may depend on private fields

@@ -128,6 +128,7 @@ func (s *Concern) isNoLongerNeeded(c *Command, call *modelapi.Call) bool {
 		return false
 	}
 	published := call.Arena.Messages()
-	after, _, err := s.call(s.Context(v, key, call.Config, published), v, c, w, codec.Clone(before), call.Step.GetPayload())
+	ctx := s.Context(v, key, call.Config, published)
+	after, _, err := s.call(&ctx, v, c, w, codec.Clone(before), call.Step.GetPayload())
 	return err == nil && after != nil && len(*published) == 0 && codec.Equal(before, after)
 }
