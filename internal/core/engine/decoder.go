@@ -48,6 +48,7 @@ type visitMemory struct {
 	visit       rkcyv1.Visit
 	txn         rkcyv1.Transaction
 	call        rkcyv1.Step
+	target      rkcyv1.Step
 	key         rkcyv1.Idempotency
 	coordinator rkcyv1.Participant
 }

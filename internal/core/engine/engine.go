@@ -49,6 +49,8 @@ type environment struct {
 	retired map[string]string
 
 	partitions map[logrecord.TopicPartition]*partition
+	// recent saves most lookups in partitions, of which each call of a transaction would make one.
+	recent [256]*partition
 	// sorted lists the same partitions in a fixed order, so that the output does not depend on map
 	// order.
 	sorted []*partition
@@ -81,7 +83,11 @@ type environment struct {
 
 // partition returns a partition that the engine owns, or nil.
 func (env *environment) partition(topic string, partition int32) *partition {
-	return env.partitions[logrecord.TopicPartition{Topic: topic, Partition: partition}]
+	slot := &env.recent[(uint(partition)+7*uint(len(topic)))%uint(len(env.recent))]
+	if p := *slot; p == nil || p.tp.Partition != partition || p.tp.Topic != topic {
+		*slot = env.partitions[logrecord.TopicPartition{Topic: topic, Partition: partition}]
+	}
+	return *slot
 }
 
 // ownerOf returns the partition of an instance, or nil if the engine does not own it.
@@ -209,6 +215,7 @@ func (e *Engine) Drop(tps ...logrecord.TopicPartition) (declined []*Submission) 
 			env.sorted = slices.DeleteFunc(env.sorted, func(o *partition) bool { return o == p })
 		}
 	}
+	clear(env.recent[:])
 	env.cache.Detach(tables...)
 	return e.dispatcher.takeDeclined()
 }

@@ -78,10 +78,19 @@ func (x *executor) forward(p *partition, v *rkcyv1.Visit) {
 			concern).With(errdetail.Concern, concern))
 		return
 	}
-	// A visit in memory would be lost in a crash, so it must run in this batch. If it cannot, or if a long saga would
-	// keep the batch from being committed, it takes the log even to a partition of this engine.
-	if to == nil || x.env.travels(v) || !x.out.hasRoom(0) || x.env.mustYield(v) {
+	if to == nil {
 		x.sendThroughLog(p, logrecord.TopicPartition{Topic: topic, Partition: partition}, v)
+		return
+	}
+	x.passOn(p, to, v)
+}
+
+// passOn is like forward for a visit to a partition of this engine.
+func (x *executor) passOn(p, to *partition, v *rkcyv1.Visit) {
+	// A visit in memory would be lost in a crash, so it must run in this batch. If it cannot, or if a long saga would
+	// keep the batch from being committed, it takes the log.
+	if x.env.travels(v) || !x.out.hasRoom(0) || x.env.mustYield(v) {
+		x.sendThroughLog(p, to.tp, v)
 		return
 	}
 	x.env.stats.LocalVisits++

@@ -69,7 +69,7 @@ func (all *visitMemory) copyFirstVisit(original *txnstate.Request) *rkcyv1.Visit
 	// Locks and idempotency records outlive the visit, and their ids must keep neither it nor the original in memory.
 	ids := new([4][16]byte)
 	v := copyTo(&all.visit, original.Visit())
-	v.Target = v.GetTarget().CloneVT()
+	v.Target = copyTo(&all.target, v.GetTarget())
 	v.Txn = copyTo(&all.txn, v.GetTxn())
 	t := v.GetTxn()
 	t.Id = append(ids[0][:0], t.GetId()...)

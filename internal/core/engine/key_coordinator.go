@@ -190,9 +190,6 @@ func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency
 		fieldOverhead + statelog.RecordOverhead
 	// From here on it is an ordinary first visit, so it must not check the key again.
 	*v = rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt(), Target: v.GetTarget()}
-	if txnstate.Target(v) == nil { // a function without a target starts here, which saves a hop
-		v.Target = txnstate.Place(k.env.cfg.Router.IdempotencyCoordinator(), txnstate.CoordinatorKey(want.GetKey()))
-	}
 	return v
 }
 
@@ -319,7 +316,7 @@ func (k *keyCoordinator) end(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response, 
 	key, coordinator := v.GetTxn().GetIdempotency().GetKey(), v.GetTxn().GetIdempotency().GetCoordinator()
 	done, recorded := coordinator == nil, false
 	// If this engine coordinates the key, the record completes in the same commit, without a message.
-	if own := k.env.partitions[tpOf(coordinator)]; own != nil && !k.env.travels(v) {
+	if own := k.env.partition(coordinator.GetTopic(), coordinator.GetPartition()); own != nil && !k.env.travels(v) {
 		done, recorded = k.complete(own, key, r, v)
 	}
 	// The outcome record is the proof by which lost markers are resolved, so it must not depend on a message that could

@@ -107,6 +107,11 @@ func (p *partition) isBusy(v *rkcyv1.Visit, hint *rkcyv1.Step) bool {
 // start forwards the first visit of an attempt that is already in this engine. If the engine owns a hinted instance
 // that is not hot, the attempt starts there, which saves a hop.
 func (x *executor) start(p *partition, v *rkcyv1.Visit) {
+	if txnstate.Target(v) == nil { // a function without a target runs where its key has just been checked, and needs no route
+		v.Target = x.env.placeOfKey(v)
+		x.passOn(p, p, v)
+		return
+	}
 	if hints, hot := hintsOf(v); hot > 1 {
 		isLocal := func(h *rkcyv1.Step) bool { return x.env.ownerOf(h.GetConcern(), h.GetKey()) != nil }
 		if i := slices.IndexFunc(hints[:hot], isLocal); i > 0 { // the first hint is the default anyway
@@ -114,6 +119,19 @@ func (x *executor) start(p *partition, v *rkcyv1.Visit) {
 		}
 	}
 	x.forward(p, v)
+}
+
+// placeOfKey returns a target that selects the coordinator partition of the idempotency key of v.
+func (env *environment) placeOfKey(v *rkcyv1.Visit) *rkcyv1.Step {
+	var place *rkcyv1.Step
+	if m := env.current; m != nil && m.visit == v && m.memory != nil {
+		place = &m.memory.target
+	} else {
+		place = &rkcyv1.Step{}
+	}
+	place.Concern, place.Access = env.cfg.Router.IdempotencyCoordinator(), rkcyv1.Access_ACCESS_NONE
+	place.Key = txnstate.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey())
+	return place
 }
 
 // betterStart returns the hint at which an attempt should start instead of its target, or nil if it should run now.

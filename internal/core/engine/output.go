@@ -169,7 +169,7 @@ func (o *output) appendCalls(response []byte, calls []*rkcyv1.Step, level detail
 	if len(calls) == 0 {
 		return response
 	}
-	all := o.details.appendCalls(response, calls, level)
+	all := appendCalls(response, calls, level)
 	switch {
 	case len(all) <= o.env.cfg.limits.message():
 		return all

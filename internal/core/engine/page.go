@@ -28,7 +28,7 @@ func isPage(s *rkcyv1.Step) bool {
 // Open implements modelapi.Pages. The size of the pages is bounded like that of an instance, so a call that has begun always
 // has room for them in the batch.
 func (p *pager) Open(key string) *modelapi.Copy {
-	r, of, s := p.run, p.of, p.run.Arena().Step()
+	r, of, s := p.run, p.of, p.run.arena.Step()
 	s.Concern, s.Key, s.Access = of.first.GetConcern(), key, rkcyv1.Access_ACCESS_READ
 	if of.write {
 		s.Access = rkcyv1.Access_ACCESS_WRITE
@@ -37,7 +37,8 @@ func (p *pager) Open(key string) *modelapi.Copy {
 	if err != nil || e.part != of.part { // a call cannot span partitions
 		panic(fmt.Sprintf("page %q is not in the partition of instance %q", key, of.key)) // fails the call, as a bug in the model does
 	}
-	if e.blocked || !r.isAvailable(e, s, of.write) {
+	usable := !e.blocked && r.use(e, s, of.write) // a page is locked like the instance of its call
+	if !usable {
 		if of.awaited == nil { // the transaction visits the first page that it lacks
 			of.awaited = s
 		} else if r.misses(e) { // load it together with the awaited page
@@ -45,20 +46,15 @@ func (p *pager) Open(key string) *modelapi.Copy {
 		}
 		return nil
 	}
-	e.write = e.write || of.write // a page is locked like the instance of its call
-	if e.Committed == nil {
-		r.open(e)
-	}
+	e.executed = true
 	return &e.Copy
 }
 
 // writePages applies the changes that the call s has made to pages.
 func (r *run) writePages(s *rkcyv1.Step, changes []*rkcyv1.Change) {
 	for _, change := range changes {
-		e := r.find(&rkcyv1.Step{Concern: s.GetConcern(), Key: change.GetKey()})
-		r.changeBytes -= r.sizeOfChange(e)
-		_ = e.apply(r.v, &modelapi.Effect{Change: change}, 0) // cannot fail: a page has no scheduled calls
-		r.changeBytes += r.sizeOfChange(e)
+		e, _ := r.lookUp(s.GetConcern(), change.GetKey())
+		_ = r.apply(e, &modelapi.Effect{Change: change}) // cannot fail: a page has no scheduled calls
 	}
 }
 

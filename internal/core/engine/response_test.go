@@ -44,7 +44,7 @@ func TestListedCallsLoseOnlyTheirValues(t *testing.T) {
 			want.Steps[0].Payload, want.Steps[0].OmittedPayloadBytes = nil, maxRecordedPayload+1
 		}
 		r, got := &rkcyv1.Response{}, &rkcyv1.StepList{}
-		if err := proto.Unmarshal(new(details).appendCalls(nil, []*rkcyv1.Step{s, {}}, level), r); err != nil {
+		if err := proto.Unmarshal(appendCalls(nil, []*rkcyv1.Step{s, {}}, level), r); err != nil {
 			t.Fatal(err)
 		}
 		if err := proto.Unmarshal(r.GetCalls(), got); err != nil || !proto.Equal(got, want) || r.GetOutline() != (level == outline) {

@@ -5,9 +5,7 @@ import (
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
-	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
@@ -17,15 +15,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-const (
-	// maxLinearEntries is the largest number of entries that a run searches linearly. Above it, the run uses a map.
-	maxLinearEntries = 8
-	// pooledEntries is the number of entries, and of steps, for which a run reuses the memory of earlier runs.
-	pooledEntries = 512
-	// strictCalls is the number of calls that Config.StrictReplay defers. Later calls run immediately, because
-	// replaying the function at every call takes quadratic time.
-	strictCalls = 256
-)
+// strictCalls is the number of calls that Config.StrictReplay defers. Later calls run immediately, because
+// replaying the function at every call takes quadratic time.
+const strictCalls = 256
 
 // run executes the unit of one visit (see txnstate.Unit). It implements txnfunc.Host.
 //
@@ -33,6 +25,9 @@ const (
 // Nothing else happens in the engine meanwhile, so the run takes no locks, and keeps its changes in working copies. The
 // executor then commits those changes, turns them into write intents, or discards them. The run modifies only its
 // visit, whose steps receive their results.
+//
+// Its state is two flat lists: the calls, which are the steps of the visit, and the rows that they use. This file
+// runs the unit, and call.go runs each call.
 type run struct {
 	x    *parts
 	p    *partition
@@ -48,13 +43,17 @@ type run struct {
 	// diverged is set if the function nevertheless makes a new call.
 	returned, diverged bool
 
-	// entries lists the instances that the run has tried to call. opened is the subset on which a call has run.
-	entries, opened []*entry
-	// byName indexes entries if there are more than maxLinearEntries.
-	byName map[instanceName]*entry
-	// plainReads lists the calls that have run without an entry. New calls may do so while mayReadPlainly is true.
-	plainReads     []plainRead
-	mayReadPlainly bool
+	rows
+	// arena holds the steps, results and changes. It is nil if they are allocated on the heap.
+	arena *txnstate.Arena
+	// tried counts the calls that the run has tried.
+	tried int
+	// last is the command of the last call, which a loop repeats.
+	last struct {
+		of      *Concern
+		name    string
+		command modelapi.Command
+	}
 	// outstanding counts the steps without a result.
 	outstanding int
 	// failed is set if a call has failed since the function last ran.
@@ -70,71 +69,27 @@ type run struct {
 	watch uint64
 	// interrupted is set once the run is out of time.
 	interrupted interruption
-
-	// spare keeps the memory of earlier runs.
-	spare spareMemory
 }
 
-// spareMemory is what one run passes on to the next, so that most runs allocate nothing.
-type spareMemory struct {
-	// pool holds the first entries of a run.
-	pool []entry
-	// steps backs Visit.Steps until detach.
-	steps           []*rkcyv1.Step
-	entries, opened []*entry
-	byName          map[instanceName]*entry
-	plainReads      []plainRead
-}
-
-type instanceName struct{ concern, key string }
-
-// entry is the state of an instance within a run.
-type entry struct {
-	// first is the first call on the instance in this run.
-	first *rkcyv1.Step
-	key   string
-	// part is nil if the run cannot reach the instance; see environment.reach.
-	part *partition
-	// blocked is set once a call could not run. Later calls on the instance must then wait too.
-	blocked bool
-	// awaited names the page or the step for which the first blocked call waits, or is nil.
-	awaited *rkcyv1.Step
-	// write is set if the instance needs an exclusive lock.
-	write bool
-
-	// The remaining fields are set once a call has run.
-
-	// visit is the number of the visit to the instance; see rkcyv1.Visit.
-	visit uint32
-	// lock is the lock from an earlier visit of the attempt, or nil.
-	lock *locktable.Lock
-	modelapi.Copy
-	// stored is the memory of Copy.Committed.
-	stored rkcyv1.Instance
-	// change combines Copy.Change and Copy.Calls once this run has changed either, and is nil until then. Its field
-	// After is nil if only the calls have changed.
-	change *rkcyv1.Change
-	// deferred lists the deferred steps of the last write. stale is set until run.gather has copied them to the visit,
-	// and gathered once it has done so for any write.
-	deferred        []*rkcyv1.Step
-	stale, gathered bool
-}
-
-// newRun begins a run, which is valid until the next one begins.
+// newRun begins a run in the memory of the last one. It is valid until the next one begins.
 func (x *executor) newRun(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step, kind txnstate.Kind) *run {
-	r := &x.run
-	spare := r.recycle()
-	*r = run{
-		x: &x.parts, p: p, v: v, unit: unit, isolated: kind.Isolated, target: kind.Needed,
-		resumed: len(v.GetSteps()) > 0, callBytes: txnstate.CallsSize(v), maxCallBytes: x.env.cfg.sizeLimit(v),
-		spare: spare, entries: spare.entries, opened: spare.opened, plainReads: spare.plainReads,
-	}
-	r.mayReadPlainly = r.allowsPlainReads()
-	x.runner.arena.Reset()
-	x.env.cache.BeginRun()
+	r, arena := &x.run, &x.runner.arena
+	arena.Reset()
+	r.rows.reset()
+	*r = run{rows: r.rows, arena: arena}
+	r.begin(x, p, v, unit, kind)
 	if !r.resumed { // most transactions end in their first run, so their steps need no memory of their own
-		v.Steps = spare.steps
+		v.Steps = arena.List()
 	}
+	return r
+}
+
+// begin prepares an empty run. One that has neither an arena nor reused rows shares no memory with other runs.
+func (r *run) begin(x *executor, p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step, kind txnstate.Kind) {
+	r.x, r.p, r.v, r.unit = &x.parts, p, v, unit
+	r.isolated, r.target, r.resumed = kind.Isolated, kind.Needed, len(v.GetSteps()) > 0
+	r.callBytes, r.maxCallBytes = txnstate.CallsSize(v), x.env.cfg.sizeLimit(v)
+	x.env.cache.BeginRun()
 	for _, s := range v.GetSteps() {
 		if s.GetResult() == nil {
 			r.outstanding++
@@ -142,28 +97,6 @@ func (x *executor) newRun(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step, kind
 		// Deferred steps are added only after the function has returned, so one of them proves that it has.
 		r.returned = r.returned || txnstate.IsDeferred(s)
 	}
-	return r
-}
-
-// recycle returns the memory of a run that has ended.
-func (r *run) recycle() spareMemory {
-	s := r.spare
-	if s.pool == nil { // the engine's first run
-		return spareMemory{
-			pool: make([]entry, pooledEntries), steps: make([]*rkcyv1.Step, 0, pooledEntries),
-			entries: make([]*entry, 0, pooledEntries), opened: make([]*entry, 0, pooledEntries), byName: map[instanceName]*entry{},
-		}
-	}
-	for i := range min(len(r.entries), len(s.pool)) {
-		s.pool[i] = entry{Copy: modelapi.Copy{Notes: s.pool[i].Notes[:0]}}
-	}
-	if len(s.byName) > pooledEntries { // a map never shrinks, so clearing a large one would slow down every later run
-		s.byName = map[instanceName]*entry{}
-	}
-	clear(s.byName)
-	clear(r.plainReads)
-	s.plainReads = r.plainReads[:0] // txnlimit.MaxSteps bounds its size
-	return s
 }
 
 // detach moves the steps of the visit, and the result in out, from the run's memory to the heap. It must be called
@@ -180,10 +113,11 @@ func (r *run) detach(out *txnfunc.Outcome) {
 }
 
 // Arena implements txnfunc.Host.
-func (r *run) Arena() *txnstate.Arena { return &r.x.runner.arena }
+func (r *run) Arena() *txnstate.Arena { return r.arena }
 
 // run executes the outstanding calls, and then the function, until the unit is complete or cannot continue here.
 func (r *run) run() txnfunc.Outcome {
+	r.x.runner.prepare(r)
 	for {
 		if err := r.runOutstanding(); err != nil {
 			return r.abort(err)
@@ -309,15 +243,7 @@ func (r *run) addCall(s *rkcyv1.Step) error {
 		return txnfunc.ErrSuspended
 	}
 	forcesReplay := r.x.env.cfg.StrictReplay && len(r.v.GetSteps()) < strictCalls
-	var done bool
-	var err *txn.Error
-	if !forcesReplay {
-		done, err = r.readPlainly(s)
-	}
-	if !done {
-		err = r.add(s, !forcesReplay)
-	}
-	if err != nil { // a nil *txn.Error would become an error that is not nil
+	if err := r.add(s, !forcesReplay); err != nil { // a nil *txn.Error would become an error that is not nil
 		return err
 	}
 	return nil
@@ -397,214 +323,8 @@ func (r *run) runFrom(index int) *txn.Error {
 	return nil
 }
 
-// try runs a step unless it has to wait. An error aborts the unit. An error that the function may handle is stored
-// in the step's result instead.
-func (r *run) try(s *rkcyv1.Step) *txn.Error {
-	if err := r.checkTime(s); err != nil {
-		return err
-	}
-	e, err := r.entryOf(s)
-	if err != nil || e.blocked { // a call must not overtake an earlier one on its instance
-		return err
-	}
-	c, err := e.part.concern.Model.Command(s.GetCommand())
-	if err != nil {
-		return txnstate.StepError(err, s)
-	}
-	// The edge may have another version of the command. It sends a read more than once, which would repeat the write.
-	if !c.ReadOnly() && r.v.GetTxn().GetReplyTo().GetAsksAgain() {
-		return txnstate.StepError(txn.Errorf(errcode.FailedPrecondition,
-			"the command was submitted as read-only, but may write%s",
-			staffnote.New("it writes in this processor's version; upgrade the edge")), s)
-	}
-	// If earlier runs show that the function writes this instance, even its first read needs the exclusive lock. Two
-	// transactions that shared the lock could not both upgrade it, and one would restart.
-	firstCall := e.Committed == nil
-	writesLater := firstCall && r.unit.GetFunction() != "" && txnstate.ExpectsWrite(r.v, s)
-	write := e.write || !c.ReadOnly() || writesLater
-	e.blocked = !r.canRun(e, s, write)
-	if e.blocked {
-		return nil
-	}
-	e.write = write
-	if write { // the step may have been declared as a read, but later reads must still see its change
-		r.mayReadPlainly = false
-	}
-	if firstCall {
-		r.open(e)
-	}
-	before, size := txnstate.StepSize(s), r.sizeOfChange(e)
-	// The index of a unique field is updated only after the function has returned. To see the transaction's own writes,
-	// a lookup consults the deferred steps in the visit.
-	if s.GetCommand() == indextree.CommandLookup {
-		r.gather()
-	}
-	added, err := r.x.runner.run(r, e, c, s)
-	if err != nil {
-		return txnstate.StepError(err, s)
-	}
-	if e.awaited != nil { // the call has had no effect
-		return r.await(e, s)
-	}
-	r.outstanding--
-	r.changeBytes += r.sizeOfChange(e) - size
-	if failure := s.GetResult().GetError(); failure != nil {
-		// The function cannot handle the error of an added step. It has not made that call, and the write that caused
-		// it must not commit without it.
-		if s.GetOwner() != "" {
-			return txnstate.ErrorFromProto(failure)
-		}
-		r.failed = true
-	}
-	for _, update := range added {
-		if err := r.record(update); err != nil {
-			return err
-		}
-	}
-	return r.grow(txnstate.StepSize(s) - before)
-}
-
-// await handles the call s, which lacks e.awaited. If that is a step that can run here, the call runs again at once. Otherwise
-// it runs again after a visit to the awaited instance.
-func (r *run) await(e *entry, s *rkcyv1.Step) *txn.Error {
-	needed := e.awaited
-	if isPage(needed) { // the pager has just found that it is not available
-		e.blocked = true
-		return nil
-	}
-	if !slices.Contains(r.v.GetSteps(), needed) {
-		if err := r.record(needed); err != nil {
-			return err
-		}
-	}
-	e.awaited = nil // the step may be on the same instance
-	if err := r.try(needed); err != nil {
-		return err
-	}
-	if needed.GetResult() != nil {
-		return r.try(s)
-	}
-	e.awaited = needed
-	e.blocked = true
-	return nil
-}
-
-func (r *run) sizeOfChange(e *entry) int {
-	if e.change == nil {
-		return 0
-	}
-	return r.x.env.cfg.sizeOfLock(e.key, e.change)
-}
-
-// entryOf returns the entry for the instance of a step.
-func (r *run) entryOf(s *rkcyv1.Step) (*entry, *txn.Error) {
-	if e := r.find(s); e != nil {
-		return e, nil
-	}
-	part := r.p
-	// The visit was routed to its target, and was admitted here. Only the other instances need the router.
-	if !txnstate.SameInstance(s, r.target) {
-		topic, partition, err := r.x.env.cfg.Router.Route(s.GetConcern(), s.GetKey())
-		if err != nil {
-			return nil, txnstate.StepError(err, s)
-		}
-		part = r.x.env.reach(r.v, r.p, r.x.env.partition(topic, partition))
-	}
-	return r.newEntry(s, part), nil
-}
-
-// newEntry adds the entry for the instance of s, which is in the given partition.
-func (r *run) newEntry(s *rkcyv1.Step, part *partition) *entry {
-	var e *entry
-	if n := len(r.entries); n < len(r.spare.pool) {
-		e = &r.spare.pool[n]
-	} else {
-		e = &entry{}
-	}
-	e.first = s
-	e.key = s.GetKey()
-	e.part = part
-	e.blocked = part == nil
-	r.entries = append(r.entries, e)
-	if len(r.entries) > maxLinearEntries {
-		r.byName = r.spare.byName
-		for _, e := range r.entries[len(r.byName):] { // all of them the first time, and then only the new one
-			r.byName[instanceName{e.first.GetConcern(), e.key}] = e
-		}
-	}
-	return e
-}
-
-func (r *run) find(s *rkcyv1.Step) *entry {
-	if r.byName != nil {
-		return r.byName[instanceName{s.GetConcern(), s.GetKey()}]
-	}
-	for _, e := range r.entries {
-		if txnstate.SameInstance(e.first, s) {
-			return e
-		}
-	}
-	return nil
-}
-
-// canRun reports whether a call on an instance of this engine can run now.
-func (r *run) canRun(e *entry, s *rkcyv1.Step, write bool) bool {
-	// A run's changes must fit into its batch, so a large transaction continues in the next one. Its first instance is
-	// exempt, or it might never progress. The size of one change is bounded, and sizeLimits allows for it.
-	alone := len(r.plainReads) == 0 && (len(r.opened) == 0 || (len(r.opened) == 1 && r.opened[0] == e))
-	hasRoom := alone || r.x.out.hasRoom(r.changeBytes)
-	return hasRoom && r.isAvailable(e, s, write)
-}
-
-// isAvailable reports whether an instance of this engine is in memory, and the transaction need not wait for it.
-func (r *run) isAvailable(e *entry, s *rkcyv1.Step, write bool) bool {
-	x, p := r.x, e.part
-	// A transaction that already has access to an instance is ahead of its waiters.
-	admitted := e.Committed != nil || txnstate.SameInstance(s, r.target)
-	// A call in passing skips admit, so it would miss a cancellation that only p has seen. Leaving it outstanding sends
-	// the visit there, to be rejected. A hot instance is left for last, so that it need not be locked.
-	if !admitted && (p.site.Cancelled(r.v) || r.postpones(s)) {
-		return false
-	}
-	if e.Committed == nil && !p.has(r.v, s) {
-		return false
-	}
-	switch {
-	case x.env.cfg.disabled.Has(failpoint.Locks):
-		return true
-	case admitted: // only a holder can be in the way, such as another reader if this call upgrades the lock
-		return !p.locks.Conflicts(r.v, e.key, write)
-	}
-	// Ask respects the waiters too. A stream of runs that went past them could starve them.
-	return p.locks.Ask(r.v, e.key, write) == locktable.Granted
-}
-
-// open prepares an entry for its first call.
-func (r *run) open(e *entry) {
-	p, committed := e.part, &e.stored
-	cached, _ := p.instances.Get(e.key) // empty if the key is new
-	committed.Value, committed.Version = cached.Value, cached.Version
-	committed.DeletedVersion = cached.DeletedVersion
-	if !p.instances.IsRetained(e.key) { // a loaded instance is retained until the end of the batch
-		r.hits++
-	}
-	e.visit = r.v.GetVisit() + r.visits()
-	e.Committed = committed
-	// A transaction that returns to an instance must see its own writes, which its earlier visit has left in the lock.
-	e.lock = p.locks.Find(txnstate.AgeOf(r.v), e.key)
-	e.Current = cmp.Or(e.lock.Intent(), committed)
-	if e.lock != nil { // it may have scheduled calls without changing the value, and then has no intent
-		e.Calls = e.lock.Change.GetCalls()
-	}
-	if e.lock.Intent() != nil {
-		e.Change = e.lock.Change
-	}
-	r.opened = append(r.opened, e)
-	r.changeBytes += r.x.env.cfg.sizeOfLock(e.key, nil) // even a read leaves a lock if the run is suspended
-}
-
 // visits returns how many visit numbers the run has used. A number names the state record of a lock, so each opened instance
-// needs its own. A plain read gets one only when it is opened.
+// needs its own.
 func (r *run) visits() uint32 {
 	return uint32(len(r.opened)) // the size of a transaction bounds the value
 }

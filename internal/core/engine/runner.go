@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"runtime/debug"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
@@ -20,7 +19,7 @@ type runner struct {
 	env *environment
 	out *output
 
-	// arena holds the steps, results and changes of the current run.
+	// arena is the memory that each run takes over from the last; see executor.newRun.
 	arena txnstate.Arena
 	// call and effect are the arguments of the command that is running.
 	call   modelapi.Call
@@ -28,19 +27,30 @@ type runner struct {
 	pager  pager
 }
 
+// prepare sets the arguments that all commands of a run share.
+func (r *runner) prepare(in *run) {
+	c := &r.call
+	c.Visit, c.Arena, c.Cache = in.v, in.arena, in.x.loader
+	c.Config, c.Indexes, c.Limits = r.env.configSet, r.env.indexes, r.env.cfg.effectLimits()
+	c.Pages, c.Named, r.pager.run = &r.pager, &r.pager, in
+}
+
 // run runs the command of a step on a working copy, and sets the step's result. A command that fails has no
 // effect, and its error is the result. run returns the steps that the command adds, or an error that must abort the
 // transaction. If the command has to wait for a page or another step, run only sets e.awaited.
 func (r *runner) run(in *run, e *entry, c modelapi.Command, s *rkcyv1.Step) (added []*rkcyv1.Step, abort *txn.Error) {
 	v := in.v
-	r.pager = pager{in, e}
-	r.call = modelapi.Call{
-		Visit: v, Step: s, Instance: &e.Copy, Pages: &r.pager, Cache: in.x.loader, Schedule: e.part.site, Named: &r.pager,
-		Config: r.env.configSet, Indexes: r.env.indexes, Limits: r.env.cfg.effectLimits(), Arena: &r.arena,
+	r.started(v)
+	// A function that lists a thousand instances makes a thousand plain reads, which need neither the model nor the watchdog.
+	if in.isolated && e.Current.GetVersion() > 0 && c.ReturnsStored(s) {
+		s.Result = in.arena.Result(e.Current.GetValue(), e.Current.GetVersion())
+		r.finished(e.part, c, v, s, nil)
+		return nil, nil
 	}
+	e.executed = true
+	r.call.Step, r.call.Instance, r.call.Schedule, r.pager.of = s, &e.Copy, e.part.site, e
 	r.effect = modelapi.Effect{}
 	out := &r.effect
-	r.started(v)
 	abort = r.execute(e.part, c)
 	if out.Needs != nil {
 		e.awaited = out.Needs
@@ -49,7 +59,7 @@ func (r *runner) run(in *run, e *entry, c modelapi.Command, s *rkcyv1.Step) (add
 		r.finished(e.part, c, v, s, nil)
 		return nil, nil
 	}
-	if abort == nil {
+	if abort == nil && len(out.Steps)+len(out.Deferred) > 0 {
 		abort = checkAdded(s, out)
 	}
 	if abort != nil {
@@ -57,7 +67,7 @@ func (r *runner) run(in *run, e *entry, c modelapi.Command, s *rkcyv1.Step) (add
 		return nil, abort
 	}
 	r.finished(e.part, c, v, s, out.Err)
-	s.Result = r.arena.Result(out.Result, out.Version)
+	s.Result = in.arena.Result(out.Result, out.Version)
 	// The command's own error is a result, which the function may handle and a replay must see again.
 	if out.Err != nil {
 		s.Result.Error = txnstate.ErrorToProto(txnstate.StepError(out.Err, s))
@@ -70,33 +80,7 @@ func (r *runner) run(in *run, e *entry, c modelapi.Command, s *rkcyv1.Step) (add
 	if out.Change == nil && out.Calls == nil { // it has only read, or has failed
 		return out.Steps, nil
 	}
-	return out.Steps, e.apply(v, out, r.call.Limits.Extras)
-}
-
-// apply makes the change in an effect part of the working copy. limit is modelapi.Limits.Extras.
-func (e *entry) apply(v *rkcyv1.Visit, out *modelapi.Effect, limit int) *txn.Error {
-	// A call may change only the instance's scheduled calls. They still need a change to travel in.
-	switch change := out.Change; {
-	case change != nil:
-		e.change, e.Change, e.Current = change, change, change.GetAfter()
-		e.deferred, e.stale = out.Deferred, out.Defers
-	case e.change != nil: // an earlier call of this run has made one
-	case e.Change != nil: // it belongs to the lock, and a run may change only its own copies
-		e.change = codec.Clone(e.Change)
-	default:
-		e.change = &rkcyv1.Change{}
-	}
-	if out.Calls != nil {
-		e.Calls = out.Calls
-	}
-	c := e.change
-	c.Key, c.TxnId, c.Attempt, c.Visit = e.key, v.GetTxn().GetId(), v.GetAttempt(), e.visit
-	c.EffectiveTimeMs, c.Calls = txnstate.EffectiveTimeMs(v), e.Calls
-	// The calls become part of a lock's state record, and the size of a batch depends on a bound for that.
-	if len(e.Calls) > 0 && txnstate.ExtrasSize(c) > limit {
-		return txnstate.ErrTooLarge("list of changes to the instance's scheduled calls", txnstate.ExtrasSize(c), limit)
-	}
-	return nil
+	return out.Steps, in.apply(e, out)
 }
 
 // checkAdded returns an error if the command of s has added a step with an invalid key, which no visit could carry.

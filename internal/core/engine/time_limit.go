@@ -17,6 +17,9 @@ import (
 // maxStayMs is the duration of a Step after which transactions of several units continue through the log.
 const maxStayMs = 1000
 
+// readsPerClock is the number of built-in reads for which a read-only function checks its deadline once.
+const readsPerClock = 64
+
 // interruption is the reason why a run was stopped between two calls. It is 0 if the run was not stopped.
 type interruption int
 
@@ -41,7 +44,12 @@ func (r *run) checkTime(s *rkcyv1.Step) *txn.Error {
 	env := r.x.env
 	d := env.cfg.Watchdog
 	// A single command has no second call before which it could be stopped. The watchdog abandons it if it hangs.
-	if d == nil || r.unit.GetFunction() == "" || len(r.entries)+len(r.plainReads) == 0 || s.GetOwner() != "" {
+	if d == nil || r.unit.GetFunction() == "" || r.tried == 0 || s.GetOwner() != "" {
+		return nil
+	}
+	// Reading the clock would add much to the cost of a plain read.
+	mayBePlain := r.unit.GetAccess() == rkcyv1.Access_ACCESS_READ && s.GetCommand() == txn.CommandRead
+	if mayBePlain && r.tried%readsPerClock != 0 && !d.TimedOut() {
 		return nil
 	}
 	switch nowMs := d.Now().UnixMilli(); {

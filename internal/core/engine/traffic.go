@@ -24,21 +24,18 @@ func (env *environment) countCommit(r *run) {
 	}
 }
 
-// maxCountedReads is the largest number of a run's plain reads that count toward the hot keys.
+// maxCountedReads is the largest number of instances in a run whose plain reads count toward the hot keys.
 const maxCountedReads = 64
 
 // countVisits records the instances that a run has visited.
 func (env *environment) countVisits(r *run) {
-	env.stats.Visits += uint64(len(r.opened) + len(r.plainReads))
-	for _, e := range r.opened {
-		env.visited.Add(sketch.Key{Space: e.first.GetConcern(), Name: e.key})
-	}
+	env.stats.Visits += uint64(len(r.opened))
 	// The reads of a wide run would displace the keys that are hot. If they come from an index, its list is still counted.
-	if len(r.plainReads) > maxCountedReads {
-		return
-	}
-	for _, read := range r.plainReads {
-		env.visited.Add(sketch.Key{Space: read.step.GetConcern(), Name: read.step.GetKey()})
+	wide := len(r.opened) > maxCountedReads
+	for _, e := range r.opened {
+		if e.executed || !wide {
+			env.visited.Add(sketch.Key{Space: e.first.GetConcern(), Name: e.key})
+		}
 	}
 }
 

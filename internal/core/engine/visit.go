@@ -74,9 +74,6 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 	r := x.newRun(p, v, unit, kind)
 	out := x.runTimed(r)
 	x.crashes.endAttempt(out.State != txnfunc.Suspended)
-	if out.State == txnfunc.Suspended {
-		r.openPlainReads()
-	}
 	// Running again is cheaper than making other transactions wait for the database behind our locks.
 	if out.State == txnfunc.Suspended && r.canReload() {
 		x.reload(r)
@@ -135,7 +132,7 @@ func (env *environment) setTime(v *rkcyv1.Visit) {
 
 // showRoute leaves a record in each process partition that a run has used, for those who watch the topics.
 func (x *executor) showRoute(r *run) {
-	shown := make([]*partition, 0, maxLinearEntries)
+	var shown []*partition
 	for _, e := range r.opened {
 		if slices.Contains(shown, e.part) {
 			continue

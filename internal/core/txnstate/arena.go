@@ -23,6 +23,7 @@ type Arena struct {
 	bytes    []byte
 	used     int
 	messages []proto.Message
+	list     []*rkcyv1.Step
 }
 
 const (
@@ -70,6 +71,14 @@ func (a *Arena) Step() *rkcyv1.Step {
 		return &rkcyv1.Step{}
 	}
 	return a.steps.next()
+}
+
+// List returns an empty list with room for the steps of most runs. It is valid until the next call.
+func (a *Arena) List() []*rkcyv1.Step {
+	if n := max(cap(a.steps.items), minSlabItems); cap(a.list) < n {
+		a.list = make([]*rkcyv1.Step, 0, n)
+	}
+	return a.list
 }
 
 // Result returns a message with the given fields.

@@ -240,14 +240,21 @@ func ResponseCalls(t *rkcyv1.Transaction, r *rkcyv1.Response) ([]*rkcyv1.Step, e
 func StepSize(s *rkcyv1.Step) int {
 	const framing = 43 // tags and lengths of the usual fields, the access and the version
 	const timeBytes = 10
-	if s.GetPrecondition() != nil || s.GetWait() != nil || s.GetExternal() || s.GetResult().GetError() != nil ||
-		len(s.GetCalls()) > 0 || len(s.GetResult().GetCancelled()) > 0 {
+	if s == nil { // this test and the one for the result save the getters theirs
+		return framing
+	}
+	if s.GetPrecondition() != nil || s.GetWait() != nil || s.GetExternal() || len(s.GetCalls()) > 0 {
 		return proto.Size(s) + framing
 	}
-	n := len(s.GetFunction()) + len(s.GetConcern()) + len(s.GetKey()) + len(s.GetCommand()) + len(s.GetPayload()) +
-		len(s.GetResult().GetValue()) + framing
-	if s.GetResult().GetTimeMs() != 0 {
-		n += timeBytes
+	n := len(s.Function) + len(s.Concern) + len(s.Key) + len(s.Command) + len(s.Payload) + framing
+	if r := s.GetResult(); r != nil {
+		if r.GetError() != nil || len(r.GetCancelled()) > 0 {
+			return proto.Size(s) + framing
+		}
+		n += len(r.GetValue())
+		if r.GetTimeMs() != 0 {
+			n += timeBytes
+		}
 	}
 	if s.GetTrusted() || s.GetTrustsScheduled() {
 		n += 6

@@ -24,7 +24,10 @@ type Running struct {
 	partition logrecord.TopicPartition
 	log       *statelog.Log
 	byKey     map[string]*runningRecord
-	bytes     int64
+	// newest is the record of the last Begin, or nil. Most transactions end before the next one begins, so it enters
+	// byKey only then.
+	newest *runningRecord
+	bytes  int64
 	// awaited counts the records for which IsAwaited is true.
 	awaited int
 	// fresh lists the records that the batch being built has added. Most transactions end in
@@ -52,7 +55,23 @@ func NewRunning(partition logrecord.TopicPartition, log *statelog.Log) *Running 
 func stateKey(key string) string { return string(rune(statelog.KindIdempotency)) + key }
 
 // Keys returns the keys of all records, sorted.
-func (r *Running) Keys() []string { return slices.Sorted(maps.Keys(r.byKey)) }
+func (r *Running) Keys() []string {
+	r.indexNewest()
+	return slices.Sorted(maps.Keys(r.byKey))
+}
+
+func (r *Running) indexNewest() {
+	if one := r.newest; one != nil {
+		r.byKey[one.record.GetKey()], r.newest = one, nil
+	}
+}
+
+func (r *Running) find(key string) *runningRecord {
+	if r.newest != nil && r.newest.record.GetKey() == key {
+		return r.newest
+	}
+	return r.byKey[key]
+}
 
 // Bytes returns the estimated memory of all records.
 func (r *Running) Bytes() int64 { return r.bytes }
@@ -74,6 +93,7 @@ func (r *Running) AllAwaited() iter.Seq[*rkcyv1.IdempotencyRecord] {
 		if r.awaited == 0 {
 			return
 		}
+		r.indexNewest()
 		for _, one := range r.byKey {
 			if IsAwaited(one.record) && !yield(one.record) {
 				return
@@ -90,7 +110,7 @@ func (r *Running) countAwaited(rec *rkcyv1.IdempotencyRecord, delta int) {
 
 // Find returns the record of a key, or nil.
 func (r *Running) Find(key string) *rkcyv1.IdempotencyRecord {
-	if one := r.byKey[key]; one != nil {
+	if one := r.find(key); one != nil {
 		return one.record
 	}
 	return nil
@@ -128,11 +148,12 @@ func (r *Running) Restore(rec *rkcyv1.IdempotencyRecord) {
 }
 
 func (r *Running) add(one *runningRecord) {
-	key, before := one.record.GetKey(), len(r.byKey)
-	r.byKey[key] = one
-	if len(r.byKey) == before { // the key was there already; comparing lengths saves a second lookup
+	key := one.record.GetKey()
+	r.indexNewest()
+	if r.byKey[key] != nil {
 		invariant.Fail(r.partition, "two running transactions have the idempotency key %q", key)
 	}
+	r.newest = one
 	r.bytes += int64(len(key) + runningOverhead)
 	r.countAwaited(one.record, 1)
 }
@@ -149,7 +170,11 @@ func (r *Running) Replace(rec *rkcyv1.IdempotencyRecord) {
 // End removes the record of a key, and returns the digest of the key.
 func (r *Running) End(key string) Digest {
 	one := r.mustFind(key)
-	delete(r.byKey, key)
+	if one == r.newest {
+		r.newest = nil
+	} else {
+		delete(r.byKey, key)
+	}
 	r.bytes -= int64(len(key) + runningOverhead)
 	r.countAwaited(one.record, -1)
 	one.record = nil
@@ -177,7 +202,7 @@ func (r *Running) SaveFresh() {
 }
 
 func (r *Running) mustFind(key string) *runningRecord {
-	one := r.byKey[key]
+	one := r.find(key)
 	if one == nil {
 		invariant.Fail(r.partition, "no running transaction has the idempotency key %q", key)
 	}

@@ -1,0 +1,125 @@
+package engine
+
+import (
+	"hash/maphash"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// The entries of a run are allocated in chunks, each twice as large as the last, within these limits.
+const minChunkEntries, maxChunkEntries = 4, 4096
+
+// entry is the handle of an instance within a run.
+type entry struct {
+	// first is the first call on the instance in this run.
+	first *rkcyv1.Step
+	key   string
+	// part is nil if the run cannot reach the instance; see environment.reach.
+	part *partition
+	// awaited names the page or the step for which the first blocked call waits, or is nil.
+	awaited *rkcyv1.Step
+	// next is the next entry in the same bucket of rows, and hash selects that bucket.
+	next *entry
+	hash uint32
+	// blocked is set once a call could not run. Later calls on the instance must then wait too.
+	blocked bool
+	// write is set if the instance needs an exclusive lock.
+	write bool
+
+	// The remaining fields are set once a call has run.
+
+	// executed is set once a call has gone through the model, as all but the plain reads do.
+	executed bool
+	// visit is the number of the visit to the instance; see rkcyv1.Visit.
+	visit uint32
+	// lock is the lock from an earlier visit of the attempt, or nil.
+	lock *locktable.Lock
+	modelapi.Copy
+	// stored is the memory of Copy.Committed.
+	stored rkcyv1.Instance
+	// change combines Copy.Change and Copy.Calls once this run has changed either, and is nil until then. Its field
+	// After is nil if only the calls have changed.
+	change *rkcyv1.Change
+	// changeBytes is what change has added to run.changeBytes.
+	changeBytes int
+	// deferred lists the deferred steps of the last write. stale is set until run.gather has copied them to the visit,
+	// and gathered once it has done so for any write.
+	deferred        []*rkcyv1.Step
+	stale, gathered bool
+}
+
+// rows holds the entries of a run. The zero value is empty, and entries never move.
+//
+// It has its own hash table, because adding to a Go map would cost more than the read of an instance, and clearing one
+// takes as long after a small run as after the largest.
+type rows struct {
+	// entries lists the instances that the run has tried to call. opened is the subset on which a call has run.
+	entries, opened []*entry
+	// chunk is the memory of the latest entries.
+	chunk []entry
+	// buckets has a power of two of chains, and no fewer than there are entries.
+	buckets []*entry
+	// seed is random, so that clients cannot choose colliding keys. No result depends on it.
+	seed maphash.Seed
+}
+
+// find returns the entry for the instance of s, or nil.
+func (t *rows) find(s *rkcyv1.Step) *entry {
+	e, _ := t.lookUp(s.GetConcern(), s.GetKey())
+	return e
+}
+
+// lookUp returns the entry of an instance, or else nil and the hash for insert.
+func (t *rows) lookUp(concern, key string) (e *entry, hash uint32) {
+	if t.buckets == nil {
+		t.buckets, t.seed = make([]*entry, minChunkEntries), maphash.MakeSeed()
+	}
+	hash = uint32(maphash.String(t.seed, key))
+	for e = *t.bucket(hash); e != nil; e = e.next {
+		if e.hash == hash && e.key == key && e.first.GetConcern() == concern {
+			break
+		}
+	}
+	return e, hash
+}
+
+// insert adds the entry for the instance of s.
+func (t *rows) insert(s *rkcyv1.Step, hash uint32) *entry {
+	if len(t.entries) == len(t.buckets) {
+		t.buckets = make([]*entry, 2*len(t.buckets))
+		for _, e := range t.entries {
+			t.link(e)
+		}
+	}
+	if len(t.chunk) == cap(t.chunk) {
+		t.chunk = make([]entry, 0, min(max(2*cap(t.chunk), minChunkEntries), maxChunkEntries))
+	}
+	t.chunk = t.chunk[:len(t.chunk)+1]
+	e := &t.chunk[len(t.chunk)-1]
+	e.first, e.key, e.hash = s, s.GetKey(), hash
+	t.link(e)
+	t.entries = append(t.entries, e)
+	return e
+}
+
+func (t *rows) bucket(hash uint32) **entry { return &t.buckets[int(hash)&(len(t.buckets)-1)] }
+
+func (t *rows) link(e *entry) {
+	head := t.bucket(e.hash)
+	e.next, *head = *head, e
+}
+
+// reset removes all entries, and keeps the largest chunk for the next run.
+func (t *rows) reset() {
+	for _, e := range t.entries {
+		*t.bucket(e.hash) = nil
+		notes := e.Notes[:0]
+		*e = entry{}
+		e.Notes = notes
+	}
+	clear(t.entries)
+	clear(t.opened)
+	t.entries, t.opened, t.chunk = t.entries[:0], t.opened[:0], t.chunk[:0]
+}
