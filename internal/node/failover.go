@@ -44,6 +44,7 @@ func (c Config) workLog() kafka.Config {
 type failureDetector struct {
 	*process
 	admin *kafka.Admin
+	names topology.Names
 	// rejoined is processor.Processor.Rejoined.
 	rejoined func() time.Time
 	recent   holdoff
@@ -56,7 +57,7 @@ func (n *Node) detectFailures(ctx context.Context) error {
 		return err
 	}
 	defer admin.Close()
-	d := &failureDetector{process: n.process, admin: admin, rejoined: n.processors.rejoined}
+	d := &failureDetector{process: n.process, admin: admin, names: n.cfg.Platform.Names(), rejoined: n.processors.rejoined}
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { n.peers.WatchCrashes(ctx, []string{registry.RoleProcess, "storage"}, d.removeSuspect) })
@@ -102,7 +103,7 @@ func (d *failureDetector) watchSessions(ctx context.Context) {
 		case <-announced: // the session of a predecessor has just expired, because the announcement waits for that
 			announced = nil
 		}
-		alive, err := registry.Alive(ctx, d.admin, d.cfg.Platform.Names())
+		alive, err := registry.Alive(ctx, d.admin, d.names)
 		if err != nil || !alive[d.id] { // the fault is with the brokers or with this process
 			expired = nil
 			continue
@@ -152,7 +153,7 @@ func (d *failureDetector) removeExpired(
 // confirmExpired reports whether a process has no session now, while this one has. The description of a group can wait
 // many seconds for its coordinator, and then includes the processes that have started or returned in the meantime.
 func (d *failureDetector) confirmExpired(ctx context.Context, id string) bool {
-	alive, err := registry.Alive(ctx, d.admin, d.cfg.Platform.Names())
+	alive, err := registry.Alive(ctx, d.admin, d.names)
 	return err == nil && alive[d.id] && !alive[id]
 }
 
@@ -162,7 +163,7 @@ func (d *failureDetector) confirmExpired(ctx context.Context, id string) bool {
 // lease meanwhile.
 func (d *failureDetector) remove(ctx context.Context, reason string, chosen func(kafka.GroupInfo, kafka.GroupMember) bool) (ok bool) {
 	ok = true
-	for _, group := range workGroups(d.cfg.Platform.Names(), d.published(), d.cfg.Roles) {
+	for _, group := range workGroups(d.names, d.published(), d.cfg.Roles) {
 		err := d.removeFrom(ctx, group, reason, chosen)
 		if err != nil && ctx.Err() == nil { // it must not keep the process in the other groups
 			d.cfg.Logger.WarnContext(ctx, "cannot remove failed processes from a group; their sessions must expire instead",

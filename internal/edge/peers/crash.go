@@ -57,7 +57,8 @@ func (p *Peers) WatchCrashes(ctx context.Context, roles []string, suspect func(c
 				}
 				return
 			}
-			for p.client != nil && p.client.AwaitCrash(reacting, id) == nil { // fails if the node has left, or has no tunnel
+			responds := func() bool { return p.cluster.Ping(e.Node) }
+			for p.client != nil && p.client.AwaitCrash(reacting, id, responds) == nil { // fails if the node has left, or has no tunnel
 				suspect(reacting, id, TunnelClosed)
 			}
 		})

@@ -3,6 +3,7 @@ package tunnel
 import (
 	"context"
 	"errors"
+	"net"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -42,7 +43,7 @@ func TestAwaitCrashNeedsLostConnectionAndFailedRedial(t *testing.T) {
 	crashed := make(chan error)
 	go func() {
 		for err := error(nil); err == nil; {
-			err = client.AwaitCrash(ctx, "node")
+			err = client.AwaitCrash(ctx, "node", func() bool { return true })
 			crashed <- err
 		}
 	}()
@@ -73,5 +74,26 @@ func TestAwaitCrashNeedsLostConnectionAndFailedRedial(t *testing.T) {
 	cancel()
 	if err := <-crashed; !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v after the context has ended", err)
+	}
+}
+
+// Two busy processes whose connections end at the same time must not remove each other.
+func TestSlowRedialIsNoCrashWhileTheNodeResponds(t *testing.T) {
+	silent, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0") // never answers a handshake
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = silent.Close() }()
+	d := &directory{}
+	d.Store("node", silent.Addr().String())
+	for _, responds := range []bool{true, false} {
+		conn, err := dial(t, Config{}, d).dial("node")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if crashed := redialFails(t.Context(), conn, func() bool { return responds }); crashed == responds {
+			t.Errorf("responds: %v, but crashed: %v", responds, crashed)
+		}
+		_ = conn.Close()
 	}
 }
