@@ -31,6 +31,9 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
+// envZone is the default of --zone.
+const envZone = "RKCY_ZONE"
+
 type runFlags struct {
 	file      fileFlags
 	logs      logFlags
@@ -44,6 +47,7 @@ type runFlags struct {
 	readyFile string
 	runner    string
 	session   time.Duration
+	zone      string
 	waivers   waivers
 	devKey    string
 	roles     roleFlags
@@ -154,6 +158,8 @@ accepted and then exits. On the second, it exits immediately.`,
 	flags.StringVar(&f.readyFile, "ready-file", "", "when everything is running, write the addresses of all servers to this file as JSON")
 	flags.DurationVar(&f.session, "session-timeout", defaults.SessionTimeout,
 		"how long this process may go without sending a heartbeat to Kafka before other processes take over its partitions")
+	flags.StringVar(&f.zone, "zone", "",
+		"the zone of this process, as the brokers name it in broker.rack; its commits then go to a broker there (default $"+envZone+")")
 	return cmd
 }
 
@@ -296,6 +302,7 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 			Application: app, Platform: cfg, Roles: roles, Concerns: f.roles.concerns, Targets: f.roles.targets, Portal: f.portal.config(),
 			DevTokens: tokens, Cluster: gossip, Store: edgeStore, SessionTimeout: f.session, Logger: logger,
 			WarnUnauthenticated: f.waivers.unauthenticated, DevelopmentDir: f.developmentDir(),
+			Zone: cmp.Or(f.zone, os.Getenv(envZone)),
 		},
 	}
 	if f.runner == runnerProcess {

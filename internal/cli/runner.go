@@ -104,6 +104,9 @@ func childArgs(role string, s serveConfig) []string {
 		}
 		return args
 	}
+	if s.flags.zone != "" {
+		args = append(args, "--zone", s.flags.zone)
+	}
 	return append(args, "--session-timeout", s.flags.session.String())
 }
 

@@ -14,9 +14,36 @@ import (
 // AddPartitions extends a topic to the given number of partitions, and waits until they all have a leader. It does
 // nothing to a topic that has that many already.
 func (a *Admin) AddPartitions(ctx context.Context, topic string, count int) error {
+	return a.Grow(ctx, Growth{Topic: topic, Count: count})
+}
+
+// Growth describes new partitions of a topic.
+type Growth struct {
+	Topic string
+	// Count is the number of partitions afterwards.
+	Count int
+	// Replicas lists the brokers of each new partition, with its preferred leader first. If it is nil, Kafka chooses.
+	Replicas [][]int32
+}
+
+// Grow is like AddPartitions.
+func (a *Admin) Grow(ctx context.Context, g Growth) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout(ctx))
 	defer cancel()
-	results, err := a.a.CreatePartitions(ctx, []kafka.PartitionsSpecification{{Topic: topic, IncreaseTo: count}},
+	if err := a.createPartitions(ctx, g, false); err != nil {
+		return err
+	}
+	return a.awaitTopics(ctx, map[string]int{g.Topic: g.Count})
+}
+
+// ValidateGrowth returns the error that Grow would, and changes nothing.
+func (a *Admin) ValidateGrowth(ctx context.Context, g Growth) error {
+	return a.createPartitions(ctx, g, true)
+}
+
+func (a *Admin) createPartitions(ctx context.Context, g Growth, validateOnly bool) error {
+	spec := kafka.PartitionsSpecification{Topic: g.Topic, IncreaseTo: g.Count, ReplicaAssignment: g.Replicas}
+	results, err := a.a.CreatePartitions(ctx, []kafka.PartitionsSpecification{spec}, kafka.SetAdminValidateOnly(validateOnly),
 		kafka.SetAdminOperationTimeout(timeout(ctx)), kafka.SetAdminRequestTimeout(timeout(ctx)))
 	for _, r := range results {
 		if code := r.Error.Code(); code != kafka.ErrNoError && code != kafka.ErrInvalidPartitions {
@@ -24,9 +51,9 @@ func (a *Admin) AddPartitions(ctx context.Context, topic string, count int) erro
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("kafka: add partitions to topic %s: %w", topic, err)
+		return fmt.Errorf("kafka: add partitions to topic %s: %w", g.Topic, err)
 	}
-	return a.awaitTopics(ctx, map[string]int{topic: count})
+	return nil
 }
 
 // DeleteTopics deletes topics and waits until they disappear from the metadata. It ignores topics

@@ -64,6 +64,9 @@ type Config struct {
 	// SessionTimeout is how long a group member may be silent before others take over. The default
 	// is 6 s.
 	SessionTimeout time.Duration
+	// Zone is the broker.rack of the brokers that are closest to this process, or "". Its workers commit to
+	// partitions that are led there.
+	Zone string
 	// Lease is processor.Config.Lease, which only tests set.
 	Lease time.Duration
 	// StateRecords is the number of records above which the owner of a state partition writes a

@@ -233,7 +233,14 @@ func (r *processorRole) run(ctx context.Context, m *member.Member, v *rkcyv1.Pla
 	for _, c := range v.GetConfig().GetConcerns() {
 		r.targets[r.cfg.Platform.Primary().GetName()].Require(topology.BaseCut(c))
 	}
-	p, err := processor.New(r.config(m, v))
+	journal, stop, err := r.cfg.followZone(ctx, topology.NewRouter(v.GetConfig()))
+	if err != nil {
+		return err
+	}
+	defer stop()
+	cfg := r.config(m, v)
+	cfg.Journal = journal
+	p, err := processor.New(cfg)
 	if err != nil {
 		return err
 	}
@@ -257,7 +264,6 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 		Process:        r.id,
 		SlotTopic:      m.SlotTopic,
 		Defined:        m.Defined,
-		Journal:        router.Journal,
 		ResponseTopic:  names.ResponseTopic(),
 		CutTopic:       names.CutTopic(),
 		TargetGroup:    names.TargetGroup(primary.GetName()),

@@ -128,7 +128,9 @@ func (pl *commitPipeline) acquire(ctx context.Context) error {
 		return err
 	}
 	m := pl.member
-	pl.committer.Store(newCommitter(m.base, journal, m.fast, m.bulk, pl.relay, pl.reporter.enqueue, m.cfg.DeliverRead))
+	c := newCommitter(m.base, journal, m.fast, m.bulk, pl.relay, pl.reporter.enqueue, m.cfg.DeliverRead)
+	c.chosenFor = first
+	pl.committer.Store(c)
 	return nil
 }
 

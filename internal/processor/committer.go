@@ -73,6 +73,8 @@ type committer struct {
 	released chan *engine.Effects
 
 	journal *journal.Journal
+	// chosenFor is the process partition for which Config.Journal has named the journal's partition.
+	chosenFor logrecord.TopicPartition
 	// buffer is reused to marshal batches. It belongs to the goroutine that runs commit.
 	buffer []byte
 	// flushBuffer is reused to aggregate changes. It belongs to flushLoop.

@@ -121,6 +121,14 @@ func (w *worker) onRevoked(tps []logrecord.TopicPartition, lost bool) {
 	}
 }
 
+// followJournal moves the worker if Config.Journal names another partition than when the worker acquired its journal.
+func (w *worker) followJournal() {
+	c := w.pipeline.committer.Load()
+	if c != nil && w.p.journalOf(c.chosenFor) != c.journal.Partition() && len(w.restorer.running) == 0 {
+		w.changeJournal()
+	}
+}
+
 // changeJournal moves the worker to the journal of a partition that it still owns. Each of its
 // partitions begins a new epoch.
 func (w *worker) changeJournal() {

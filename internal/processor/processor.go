@@ -100,7 +100,8 @@ type Config struct {
 	// Budgets is charged for the transactions of end users. Default: a ledger with the default limits.
 	Budgets *budget.Ledger
 	// Journal returns the partition of the journal topic that the owner of a Concern's partition may commit to. It
-	// is required. Workers that get the same result are safe, but slower.
+	// is required, and must not block. Workers that get the same result are safe, but slower. If the result changes, the
+	// worker moves, which holds up its commits for a moment.
 	Journal func(concern string, partition int32) logrecord.TopicPartition
 	// ResponseTopic is the topic to which responses are written.
 	ResponseTopic string

@@ -337,6 +337,7 @@ func (w *worker) await(tick <-chan time.Time, full bool) error {
 		w.finishCommit(r)
 	case <-tick:
 		w.process(nil, nil) // even during a commit, or a backlog of timers would stop the engine's clock
+		w.followJournal()
 		return nil
 	}
 	w.lastEvent = time.Now()

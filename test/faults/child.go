@@ -43,6 +43,8 @@ type site struct {
 	Name      string
 	Roles     node.Roles
 	Session   time.Duration
+	// Zone is the rack of the nearest brokers, or empty.
+	Zone string
 	// Lease is the length of the lease for direct reads; 0 is the default.
 	Lease time.Duration
 	// SendTimeout bounds the delivery of a record to the brokers; 0 means 4 s. It may be defaultTimeouts.
@@ -213,7 +215,7 @@ func child(s site) error {
 	n, err := node.New(node.Config{
 		Application: s.application(), Platform: s.platform(), Roles: s.Roles, SessionTimeout: s.Session, Now: clockFrom(s.Clock),
 		Logger:    slog.New(slog.NewTextHandler(os.Stderr, nil)),
-		DevTokens: tokens, MeterProvider: signals.Meter, Cluster: cluster, Lease: s.Lease,
+		DevTokens: tokens, MeterProvider: signals.Meter, Cluster: cluster, Lease: s.Lease, Zone: s.Zone,
 		// A node may start during a broker outage, and no supervisor restarts it if it gives up.
 		StartTimeout: patience,
 	})

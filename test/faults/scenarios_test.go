@@ -54,6 +54,7 @@ func scenarios() []scenario {
 		{"leaks", leaks},
 		// These stop the shared cluster, so they come last.
 		{"brokers", brokers},
+		{"zones", zones},
 		{"broker-loss", brokerLoss},
 		{"broker-disk-full", brokerDiskFull},
 		{"soak", soak},

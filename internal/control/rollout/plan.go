@@ -36,6 +36,8 @@ const (
 	ActionAlterTopic    ActionKind = "change topic"
 	ActionAddReplicas   ActionKind = "add replicas"
 	ActionPublish       ActionKind = "publish"
+	// ActionAddZoneJournals adds partitions with chosen leaders; see AddZoneJournals.
+	ActionAddZoneJournals ActionKind = "add partitions for zones"
 )
 
 // Action is one step of an update.
@@ -61,6 +63,8 @@ func (a Action) String() string {
 			a.Topic.Name, a.Topic.Partitions, a.Topic.Replication, a.Retention)
 	case ActionAddPartitions:
 		return fmt.Sprintf("extend topic %s to %d partitions", a.Topic.Name, a.Topic.Partitions)
+	case ActionAddZoneJournals:
+		return fmt.Sprintf("extend topic %s to %d partitions, so that each zone leads some", a.Topic.Name, a.Topic.Partitions)
 	case ActionAlterTopic:
 		var settings []string
 		for _, name := range slices.Sorted(maps.Keys(a.Topic.Config)) {

@@ -1,7 +1,6 @@
 package rollout
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -128,7 +127,7 @@ func reassignmentAdvice(assignments []kafka.Assignment) string {
 // addReplicas returns new assignments for the partitions that have fewer replicas than p needs, if enough brokers are
 // running. It keeps the existing replicas in their order, so no leader moves and no copy is deleted.
 func addReplicas(p *rkcyv1.PlatformConfig, layout kafka.Layout, racks map[int32]string) (out []kafka.Assignment) {
-	added := map[int32]int{} // by broker
+	placer := replicaPlacer{running: layout.Running, racks: racks, added: map[int32]int{}}
 	extend := func(topic string, want int) {
 		if len(layout.Running) < want {
 			return
@@ -137,21 +136,7 @@ func addReplicas(p *rkcyv1.PlatformConfig, layout kafka.Layout, racks map[int32]
 			if len(placement.Replicas) >= want {
 				continue
 			}
-			replicas := slices.Clone(placement.Replicas)
-			inRack := func(broker int32) (n int) {
-				for _, other := range replicas {
-					if racks[other] == racks[broker] {
-						n++
-					}
-				}
-				return n
-			}
-			for len(replicas) < want {
-				free := slices.DeleteFunc(slices.Clone(layout.Running), func(id int32) bool { return slices.Contains(replicas, id) })
-				best := slices.MinFunc(free, func(a, b int32) int { return cmp.Or(inRack(a)-inRack(b), added[a]-added[b]) })
-				replicas = append(replicas, best)
-				added[best]++
-			}
+			replicas := placer.fill(placement.Replicas, want)
 			out = append(out, kafka.Assignment{Topic: topic, Partition: int32(number), Replicas: replicas})
 		}
 	}

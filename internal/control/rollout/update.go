@@ -144,6 +144,7 @@ func prepare(
 		if err := u.planReplicas(ctx, admin, layout); err != nil {
 			return nil, err
 		}
+		u.planZoneJournals(ctx, admin, layout)
 		return u, nil
 	case resolveErr == nil:
 		return nil, planErr // already has an error code
@@ -252,6 +253,7 @@ func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVers
 			assignments = a.Assignments
 		case ActionPublish:
 			publish = true
+		case ActionAddZoneJournals: // the other actions can also call for it, so it is planned again below
 		}
 	}
 	admin, err := kafka.NewAdmin(u.log)
@@ -292,6 +294,9 @@ func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVers
 			version.GetVersion(), err))
 	}
 	u.reassign(ctx, admin, assignments)
+	if err := AddZoneJournals(ctx, admin, u.Wanted); err != nil {
+		u.Warnings = append(u.Warnings, err.Error())
+	}
 	return version, nil
 }
 

@@ -121,7 +121,7 @@ func (s *versionAPI) publish(
 	for _, a := range u.Actions {
 		action := &adminv1.PlatformAction{Kind: string(a.Kind), Topic: a.Topic.Name, Changes: a.Changes, Text: a.String()}
 		switch a.Kind {
-		case rollout.ActionCreateTopic, rollout.ActionAddPartitions:
+		case rollout.ActionCreateTopic, rollout.ActionAddPartitions, rollout.ActionAddZoneJournals:
 			action.Partitions, action.Replicas = int32(a.Topic.Partitions), int32(a.Topic.Replication)
 		case rollout.ActionAlterTopic:
 			action.Settings = a.Topic.Config

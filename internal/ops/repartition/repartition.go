@@ -252,6 +252,9 @@ func (r *Change) alter(ctx context.Context) {
 	if err := r.admin.AlterTopics(ctx, settings); err != nil {
 		r.progress(fmt.Sprintf("the settings of %d topics could not be changed; maintenance will apply them later: %v", len(settings), err))
 	}
+	if err := rollout.AddZoneJournals(ctx, r.admin, r.update.Wanted); err != nil {
+		r.progress(err.Error())
+	}
 }
 
 // prepare creates the new topics, and checks that the plan is still valid.
@@ -266,7 +269,7 @@ func (r *Change) prepare(ctx context.Context) error {
 				return err
 			}
 		case rollout.ActionAlterTopic: // applied later, after the version is published
-		case rollout.ActionAddReplicas: // never part of a repartitioning
+		case rollout.ActionAddReplicas, rollout.ActionAddZoneJournals: // never part of a repartitioning
 		case rollout.ActionPublish:
 		}
 	}

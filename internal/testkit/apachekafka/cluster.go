@@ -53,8 +53,11 @@ type Config struct {
 	Optimize bool
 	// Properties overrides broker settings.
 	Properties map[string]string
+	// Zones gives each broker a rack of its own; see Zone.
+	Zones bool
 	// Advertise, if not nil, maps the address on which a broker listens to the one that it gives to clients and to the
-	// other brokers, such as that of a proxy. It is called concurrently. It excludes Secure and Growable.
+	// other brokers, such as that of a proxy. With Zones, the clients are in the zone of the first broker, and reach that
+	// one directly. It is called concurrently. It excludes Secure and Growable.
 	Advertise func(addr string) (string, error)
 	// TopicRules, if not empty, names a file that restricts the settings of new and altered topics. A line is either
 	// "SETTING MIN MAX", or "SETTING" to forbid it. The brokers read the file for each request.
@@ -249,12 +252,8 @@ func (k *Cluster) start(ctx context.Context, java, classpath string) error {
 				}
 			}
 			properties := n.properties(strings.Join(voters, ","), k.cfg.Brokers, more)
-			if k.cfg.Advertise != nil {
-				addr, err := k.cfg.Advertise(n.addr)
-				if err != nil {
-					return err
-				}
-				properties["advertised.listeners"] = "BROKER://" + addr
+			if err := k.cfg.place(n, free[4*n.index+2], properties); err != nil {
+				return err
 			}
 			if k.cfg.Growable {
 				k.joinDynamicQuorum(n, properties)

@@ -322,7 +322,7 @@ const (
 	processes = "kill|log-routing|failpoints|zombie|shop|shop-webhook"
 	members   = "standbys|tunnel-reset|frozen-owner|starved|sale|growth|storm|storm-standbys|clocks|upgrade"
 	functions = "sagas|live-queries|function-upgrade|unversioned-upgrade"
-	brokers   = "brokers|broker-disk-full"
+	brokers   = "brokers|zones|broker-disk-full"
 	machines  = "broker-loss|host-loss"
 	networks  = "late-append|networks|duplicates"
 	unguarded = "unguarded|live-unguarded"

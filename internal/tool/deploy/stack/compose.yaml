@@ -36,6 +36,9 @@ services:
       run --allow-plaintext --gossip-listen ${ADDRESS}:7946 --gossip-key-file /secrets/gossip.keys
       --tunnel-cert /secrets/tunnel.pem --tunnel-key /secrets/tunnel.pem --tunnel-ca /secrets/tunnel.pem
       --portal-grpc ${PORTAL_GRPC}
+    environment:
+      # Commits then go to the broker on the same server.
+      RKCY_ZONE: server-${SERVER_NUMBER}
     volumes: ["secrets:/secrets:ro"]
     # The program adapts to this limit. Keep it at three times processor.cache_bytes, or more.
     mem_limit: 900m
@@ -85,6 +88,7 @@ services:
     environment:
       SETTINGS: |
         node.id=${SERVER_NUMBER}
+        broker.rack=server-${SERVER_NUMBER}
         process.roles=broker,controller
         listeners=BROKER://${ADDRESS}:9092,CONTROLLER://${ADDRESS}:9093
         listener.security.protocol.map=BROKER:PLAINTEXT,CONTROLLER:PLAINTEXT
