@@ -21,6 +21,7 @@ var layers = [][]string{
 	{"internal/kafka"},
 	{"internal/txnclient"},
 	{"internal/core"},
+	{"internal/limit"},
 	{"internal/base", "proto", "clients"},
 }
 

@@ -163,17 +163,17 @@ func BeginQuery(ctx context.Context) (done func(), err error) {
 	if !ok || r.tab != nil || r.querying.Load() { // a nested query would wait for its own request
 		return func() {}, nil
 	}
-	release, err := r.ledger.queries.Acquire(ctx, r.key)
+	ticket, err := r.ledger.queries.Acquire(ctx, r.key)
 	if err != nil {
 		return nil, txn.Errorf(errcode.Unavailable, "the request ended while it waited for the caller's other queries; try again")
 	}
 	if err := r.Check(); err != nil {
-		release()
+		ticket.Leave()
 		return nil, err
 	}
 	r.querying.Store(true)
 	return func() {
 		r.querying.Store(false)
-		release()
+		ticket.Leave()
 	}, nil
 }

@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
-	"github.com/rocketcycle/rocketcycle/internal/base/semaphore"
 	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/limit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -70,10 +70,10 @@ const (
 type Ledger struct {
 	seed  maphash.Seed
 	start time.Time
-	// These have one permit for each Account.key; see BeginQuery and Turn.
-	queries, turns, updates semaphore.Keyed[uint64]
-	// largeTurns has an element for each Turn that works on a large value.
-	largeTurns chan struct{}
+	// These have a line for each Account.key; see BeginQuery and Turn.
+	queries, turns, updates limit.Queue[uint64]
+	// large has a place for each Turn that works on a large value.
+	large limit.Queue[uint64]
 
 	mu sync.Mutex
 	// rates holds CallerLimit.budget_ms by entry.
@@ -98,11 +98,7 @@ type balance struct {
 func NewLedger() *Ledger {
 	return &Ledger{
 		seed: maphash.MakeSeed(), start: time.Now(), balances: map[uint64]balance{},
-		queries: semaphore.Keyed[uint64]{Permits: 1},
-		turns:   semaphore.Keyed[uint64]{Permits: 1},
-		updates: semaphore.Keyed[uint64]{Permits: 1},
-
-		largeTurns: make(chan struct{}, maxLargeTurns),
+		large: limit.Queue[uint64]{Places: maxLargeTurns},
 	}
 }
 
@@ -111,9 +107,9 @@ func (l *Ledger) SetLimits(limits []*platformv1.CallerLimit) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.rates = map[entry]int32{}
-	for _, limit := range limits {
-		kind, name, _ := strings.Cut(limit.GetCaller(), ":")
-		l.rates[entry{kind, name}] = limit.GetBudgetMs()
+	for _, one := range limits {
+		kind, name, _ := strings.Cut(one.GetCaller(), ":")
+		l.rates[entry{kind, name}] = one.GetBudgetMs()
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/limit"
 )
 
 // maxOverdraft is how far a caller may be over budget for an admitted request to continue. The request has usually paid
@@ -26,12 +27,12 @@ type Turn struct {
 	account Account
 
 	mu sync.Mutex
-	// release is nil between turns.
-	release func()
+	// ticket is nil between turns.
+	ticket *limit.Ticket[uint64]
 	// began is the start of the turn, plus the time that is not charged.
 	began time.Time
-	// large is true if the turn has a place in Ledger.largeTurns.
-	large  bool
+	// room is nil unless the turn has a place in Ledger.large.
+	room   *limit.Ticket[uint64]
 	closed bool
 }
 
@@ -60,11 +61,11 @@ func (t *Turn) BeginUpdate(ctx context.Context) error {
 		return nil
 	}
 	// Only the first of the waiting updates watches the budget. It does so without the turn, which Begin may need.
-	leave, err := l.updates.Acquire(ctx, t.account.key)
+	first, err := l.updates.Acquire(ctx, t.account.key)
 	if err != nil {
 		return err
 	}
-	defer leave()
+	defer first.Leave()
 	for {
 		if acquired, err := t.acquire(ctx); !acquired {
 			return err
@@ -88,7 +89,7 @@ func (t *Turn) acquire(ctx context.Context) (acquired bool, err error) {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.release != nil {
+	if t.ticket != nil {
 		return false, nil
 	}
 	if ctx.Err() != nil { // the subscription may have called End for the last time
@@ -97,27 +98,22 @@ func (t *Turn) acquire(ctx context.Context) (acquired bool, err error) {
 	if t.closed { // an interceptor's goroutine can outlive the subscription, with a context of its own
 		return false, context.Canceled
 	}
-	t.release, err = l.turns.Acquire(ctx, t.account.key)
+	t.ticket, err = l.turns.Acquire(ctx, t.account.key)
 	t.began = time.Now()
 	return err == nil, err
 }
 
 // AwaitRoom waits, free of charge, until the turn may decode a value of the given size. It does nothing between turns.
-func (t *Turn) AwaitRoom(ctx context.Context, size int) error {
+func (t *Turn) AwaitRoom(ctx context.Context, size int) (err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if size < largeValue || t.release == nil || t.large {
+	if size < largeValue || t.ticket == nil || t.room != nil {
 		return nil
 	}
 	began := time.Now()
 	defer func() { t.began = t.began.Add(time.Since(began)) }()
-	select {
-	case t.account.ledger.largeTurns <- struct{}{}:
-		t.large = true
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
+	t.room, err = t.account.ledger.large.Acquire(ctx, t.account.key)
+	return err
 }
 
 // Exempt calls wait, and does not charge for its time. The turn continues, because the event is in memory meanwhile.
@@ -129,20 +125,20 @@ func (t *Turn) Exempt(wait func()) {
 	wait()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if wasLarge && t.release != nil && !t.large {
-		t.account.ledger.largeTurns <- struct{}{} // those who have the places are working, so this is brief
-		t.large = true
+	if wasLarge && t.ticket != nil && t.room == nil {
+		// Those who have the places are working, so this is brief.
+		t.room, _ = t.account.ledger.large.Acquire(context.Background(), t.account.key)
 	}
 	t.began = t.began.Add(time.Since(began))
 }
 
 // leaveRoom gives up the turn's place among the large ones, and reports whether it had one. t.mu must be held.
 func (t *Turn) leaveRoom() bool {
-	if !t.large {
+	if t.room == nil {
 		return false
 	}
-	<-t.account.ledger.largeTurns
-	t.large = false
+	t.room.Leave()
+	t.room = nil
 	return true
 }
 
@@ -160,13 +156,13 @@ func (t *Turn) End() { t.end(true) }
 func (t *Turn) end(charged bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.release == nil {
+	if t.ticket == nil {
 		return
 	}
 	if charged {
 		t.account.charge(time.Since(t.began), window/2) // so that an update cannot overdraw the budget
 	}
 	t.leaveRoom()
-	t.release()
-	t.release = nil
+	t.ticket.Leave()
+	t.ticket = nil
 }

@@ -125,8 +125,8 @@ func TestWaitingTurnsLeaveRoomForLargeValues(t *testing.T) {
 			})
 		}
 		all.Wait()
-		if took := time.Since(began); took != time.Second || len(l.largeTurns) > 0 {
-			t.Errorf("the waits took %v, and %d places are taken; want 1s and none", took, len(l.largeTurns))
+		if took := time.Since(began); took != time.Second || l.large.Total() > 0 {
+			t.Errorf("the waits took %v, and %d places are taken; want 1s and none", took, l.large.Total())
 		}
 	})
 }

@@ -5,10 +5,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/semaphore"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/limit"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/logreader"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -121,41 +121,29 @@ func (l limitedLog) Read(ctx context.Context, from, until logreader.Offsets, fn 
 	})
 }
 
-// readPermits is a semaphore for staff, one for all end users, and one for each of them.
-// The zero value is ready to use.
+// readPermits queues the reads of staff, and separately those of end users. The zero value is ready to use.
 type readPermits struct {
 	once            sync.Once
-	staff, endUsers chan struct{}
-	users           semaphore.Keyed[txn.Caller]
+	staff, endUsers limit.Queue[txn.Caller]
 }
 
 // enter waits for a permit for the caller in ctx. If it succeeds, the caller must call leave.
 func (p *readPermits) enter(ctx context.Context) (leave func(), err error) {
 	p.once.Do(func() {
-		p.staff, p.endUsers = make(chan struct{}, maxStaffReads), make(chan struct{}, maxEndUserReads)
-		p.users.Permits = maxReadsPerUser
+		p.staff.Turns, p.staff.Places = maxStaffReads, maxStaffReads
+		p.endUsers.Turns, p.endUsers.Places = maxReadsPerUser, maxEndUserReads
 	})
-	held, release := p.staff, func() {}
-	if caller := access.CallerFrom(ctx); caller.EndUser {
-		held = p.endUsers
-		release, err = p.users.Acquire(ctx, caller)
-		if err != nil {
-			return nil, errNoPermit()
-		}
+	queue, caller := &p.staff, access.CallerFrom(ctx)
+	if caller.EndUser {
+		queue = &p.endUsers
 	}
-	// A user who has spent its budget waits here, where it holds nothing that others need.
-	if budget.From(ctx).ForLookups().Spend(ctx, requestPrice) == nil {
-		select {
-		case held <- struct{}{}:
-			return func() {
-				<-held
-				release()
-			}, nil
-		case <-ctx.Done():
-		}
+	ticket := queue.Join(caller)
+	// A user who has spent its budget waits between the steps, where it holds nothing that others need.
+	if ticket.AwaitTurn(ctx) != nil || budget.From(ctx).ForLookups().Spend(ctx, requestPrice) != nil || ticket.AwaitPlace(ctx) != nil {
+		ticket.Leave()
+		return nil, errNoPermit()
 	}
-	release()
-	return nil, errNoPermit()
+	return ticket.Leave, nil
 }
 
 func errNoPermit() error {

@@ -48,8 +48,8 @@ func TestOneEndUserCannotHoldAllLookups(t *testing.T) {
 		for _, leave := range held {
 			leave()
 		}
-		if len(l.endUsers) > 0 {
-			t.Errorf("%d permits are still held", len(l.endUsers))
+		if l.endUsers.Total() > 0 {
+			t.Errorf("%d permits are still held", l.endUsers.Total())
 		}
 		for range maxReadsPerUser {
 			if !enter("mallory") || !enter("bob") {
