@@ -251,9 +251,10 @@ func (call *Call) fail(err error) {
 
 // outcomeOf returns the result or the error in the response to a call.
 func (call *Call) outcomeOf(r *rkcyv1.Response) (txn.Result, error) {
-	if signed := (call.signature != txnctx.Signature{}); signed && isRepeat(r) && !call.repeatsSameWrite(r) {
-		e, _ := endingOf(r)
-		return txn.Result{}, e.Outcome
+	if signed := (call.signature != txnctx.Signature{}); signed && !call.repeatsSameWrite(r) {
+		if e, isStored := endingOf(r); isStored { // the key belongs to another write
+			return txn.Result{}, e.Outcome
+		}
 	}
 	if r.GetError() != nil {
 		if call.concealed != nil && r.GetStaffMessage() != "" {
