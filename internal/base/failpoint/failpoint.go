@@ -75,6 +75,8 @@ const (
 	LiveFirstRun Switch = "live-first-run"
 	// SharedFirstRun makes a plain call wait for a run that begins after it has arrived, instead of joining the one in flight.
 	SharedFirstRun Switch = "shared-first-run"
+	// SharedRuns lets identical calls of a read-only function share a run. No answer may depend on it.
+	SharedRuns Switch = "shared-runs"
 	// LiveAbsence makes a live query watch the instances that it has not found.
 	LiveAbsence Switch = "live-absence"
 )

@@ -15,8 +15,8 @@ import (
 
 // Config configures a Platform.
 type Config struct {
-	// Application is the application under test. Only the schedules and sources of its platform
-	// file are used.
+	// Application is the application under test. Of its platform file, only the schedules, the sources,
+	// idempotency_window and edge.leased_reads are used.
 	Application platform.Application
 	// Partitions is the number of partitions per Concern. Default 2.
 	Partitions int

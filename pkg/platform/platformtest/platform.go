@@ -153,6 +153,7 @@ func (p *Platform) publish(ctx context.Context, bootstrap string) error {
 			return err
 		}
 		cfg.Schedules, cfg.Sources, cfg.IdempotencyWindow = own.GetSchedules(), own.GetSources(), own.IdempotencyWindow
+		cfg.Edge.LeasedReads = new(own.GetEdge().GetLeasedReads())
 	}
 	if err := p.makeSources(ctx, cfg.GetSources()); err != nil {
 		return err
