@@ -6,6 +6,7 @@ import (
 	"runtime"
 	"runtime/debug"
 	"sync"
+	"time"
 )
 
 const (
@@ -13,11 +14,14 @@ const (
 	// frequent. With the default GOGC, the heap can grow to twice this size before a collection,
 	// however little live data it has.
 	ballastBytes = 64 << 20
-	// roomBytes is the headroom that the memory limit allows above the expected live data.
-	roomBytes = 128 << 20
-	// roomShare is the fraction of the expected live data that is added to the headroom, so that a larger cache,
-	// which has larger key filters, does not make collections more frequent.
+	// roomBytes is the room for garbage that the memory limit leaves above the live data. It determines how often a
+	// busy process collects. minRoomBytes is what remains of it when memory is short.
+	roomBytes, minRoomBytes = 256 << 20, 128 << 20
+	// roomShare is the fraction of the data that is added to that room. It covers the runtime's own overhead, and the
+	// longer collections of a larger heap.
 	roomShare = 5
+	// followInterval is the time between two adjustments of the memory limit.
+	followInterval = 250 * time.Millisecond
 )
 
 var once sync.Once
@@ -27,9 +31,8 @@ var once sync.Once
 //
 // A process with little live data and a high allocation rate would collect many times per second,
 // so Tune adds a ballast that raises the heap target by 128 MiB. A process with a large cache would
-// accumulate as much garbage as live data, so Tune also sets a soft memory limit. The argument is
-// the expected size of the live data in bytes, and the limit is a fifth and 128 MiB above it, not
-// counting the ballast. If the argument is 0, no limit is set.
+// accumulate as much garbage as live data, so Tune also sets a soft memory limit, which follows the
+// live data within Capacity. The argument is the size of the cache in bytes. If it is 0, no limit is set.
 func Tune(keep int64) {
 	if os.Getenv("GOGC") != "" || os.Getenv("GOMEMLIMIT") != "" {
 		return
@@ -39,9 +42,27 @@ func Tune(keep int64) {
 		// heap target.
 		go hold(make([]byte, ballastBytes))
 		if keep > 0 {
-			debug.SetMemoryLimit(keep + keep/roomShare + roomBytes + ballastBytes)
+			capacity := int64(Capacity())
+			debug.SetMemoryLimit(limitFor(0, keep, capacity))
+			go follow(keep, capacity)
 		}
 	})
+}
+
+// follow adjusts the memory limit for the life of the process. Under a fixed limit, whatever lives beside a full cache
+// would take the room for garbage, and collections would follow each other ever more closely.
+func follow(keep, capacity int64) {
+	for range time.Tick(followInterval) {
+		debug.SetMemoryLimit(limitFor(measureLive()-ballastBytes, keep, capacity))
+	}
+}
+
+// limitFor returns the memory limit for an amount of live data. None of the arguments includes the ballast.
+func limitFor(live, keep, capacity int64) int64 {
+	wanted := min(live+live/roomShare+roomBytes, capacity)
+	// A limit below the cache would free nothing, and keep the collector running all the time.
+	least := keep + keep/roomShare + minRoomBytes
+	return max(wanted, least) + ballastBytes
 }
 
 // hold keeps the ballast reachable for the life of the process.

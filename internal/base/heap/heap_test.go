@@ -2,6 +2,7 @@ package heap_test
 
 import (
 	"math"
+	"runtime"
 	"runtime/debug"
 	"testing"
 
@@ -32,4 +33,20 @@ func TestTune(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestLimitFollowsLiveData(t *testing.T) {
+	t.Setenv("GOGC", "")
+	t.Setenv("GOMEMLIMIT", "")
+	if testkit.RerunAlone(t) {
+		return
+	}
+	const size = 256 << 20
+	heap.Tune(1)
+	data := make([]byte, size)
+	runtime.GC()
+	testkit.Until(t, "the limit rises", func() bool { return debug.SetMemoryLimit(-1) > 2*size })
+	runtime.KeepAlive(data)
+	runtime.GC()
+	testkit.Until(t, "the limit falls", func() bool { return debug.SetMemoryLimit(-1) < 2*size })
 }
