@@ -5,7 +5,7 @@ const (
 	minBlockBytes, maxBlockBytes = 512, 64 << 10
 	// largeBytes is the size above which an item gets a block of its own. It bounds the unused end of other blocks.
 	largeBytes = maxBlockBytes / 8
-	// wasteShare bounds an arena's unused space to this fraction of its live items, plus two blocks.
+	// wasteShare bounds an arena's unused space to this fraction of its live items, plus three blocks.
 	wasteShare = 4
 )
 
@@ -15,9 +15,9 @@ type arena struct {
 	// blocks is indexed by location.block. vacant lists the indexes that have no block.
 	blocks []block
 	vacant []uint32
-	// open is the index of the block that receives new items, and openBytes is its capacity, or 0 if there is none yet.
-	open      uint32
-	openBytes int
+	// fresh receives new items, and survivors those that a compaction moves. Most new items are soon replaced, so in a
+	// shared block the survivors would have to move again and again.
+	fresh, survivors openBlock
 	// capacity is the size of all blocks, and live that of the items that have not been freed.
 	capacity, live int
 	// hand is the index at which sparse continues its search.
@@ -29,6 +29,15 @@ type block struct {
 	live  int
 }
 
+// openBlock is a block that still receives items.
+type openBlock struct {
+	index uint32
+	// bytes is its capacity, or 0 if there is none yet.
+	bytes int
+}
+
+func (o openBlock) is(index uint32) bool { return index == o.index && o.bytes > 0 }
+
 // location is the place of an item in an arena.
 type location struct{ block, offset, size uint32 }
 
@@ -36,16 +45,16 @@ func (a *arena) item(at location) item {
 	return a.blocks[at.block].items[at.offset : at.offset+at.size]
 }
 
-// allocate reserves room for an item, which the caller must append to the empty slice.
-func (a *arena) allocate(size int) (location, []byte) {
-	index := a.open
+// allocate reserves room for an item, which the caller must append to the empty slice. in is one of the arena's open blocks.
+func (a *arena) allocate(in *openBlock, size int) (location, []byte) {
+	index := in.index
 	switch {
 	case size > largeBytes:
 		index = a.addBlock(size)
-	case a.openBytes == 0 || len(a.blocks[index].items)+size > a.openBytes:
-		a.openBytes = min(max(2*a.openBytes, minBlockBytes, size), maxBlockBytes)
-		index = a.addBlock(a.openBytes)
-		a.open = index
+	case in.bytes == 0 || len(a.blocks[index].items)+size > in.bytes:
+		in.bytes = min(max(2*in.bytes, minBlockBytes, size), maxBlockBytes)
+		index = a.addBlock(in.bytes)
+		in.index = index
 	}
 	b := &a.blocks[index]
 	offset := len(b.items)
@@ -71,12 +80,12 @@ func (a *arena) free(at location) {
 	b := &a.blocks[at.block]
 	b.live -= int(at.size)
 	a.live -= int(at.size)
-	if b.live == 0 && !a.isOpen(at.block) { // the open block still receives items, even if it is empty
+	if b.live == 0 && !a.isOpen(at.block) { // an open block still receives items, even if it is empty
 		a.drop(at.block)
 	}
 }
 
-func (a *arena) isOpen(index uint32) bool { return index == a.open && a.openBytes > 0 }
+func (a *arena) isOpen(index uint32) bool { return a.fresh.is(index) || a.survivors.is(index) }
 
 func (a *arena) drop(index uint32) {
 	a.capacity -= cap(a.blocks[index].items)
@@ -84,7 +93,9 @@ func (a *arena) drop(index uint32) {
 }
 
 // isWasteful reports whether the arena exceeds its bound on unused space.
-func (a *arena) isWasteful() bool { return a.capacity-a.live > a.live/wasteShare+2*a.openBytes }
+func (a *arena) isWasteful() bool {
+	return a.capacity-a.live > a.live/wasteShare+2*a.fresh.bytes+a.survivors.bytes
+}
 
 // sparse returns a closed block with more than its share of unused space. A wasteful arena has one. The search goes
 // round, which gives each block the longest time to empty by itself.

@@ -198,7 +198,7 @@ func (m *model) check() {
 		if t.Len() != len(t.entries) || t.Unflushed() != unflushed {
 			m.Fatalf("%d instances and %d unflushed, want %d and %d", t.Len(), t.Unflushed(), len(t.entries), unflushed)
 		}
-		if got := t.footprint(); got > t.bytes+2*maxBlockBytes+3*chunkEntries*entryBytes {
+		if got := t.footprint(); got > t.bytes+3*maxBlockBytes+3*chunkEntries*entryBytes {
 			m.Fatalf("instances of %d bytes take %d", t.bytes, got)
 		}
 	}

@@ -37,7 +37,7 @@ func (t *Table) store(id entryID, key string, in Instance) {
 		t.account(e, -1)
 		t.arena.free(e.at)
 	}
-	at, room := t.arena.allocate(itemSize(key, in))
+	at, room := t.arena.allocate(&t.arena.fresh, itemSize(key, in))
 	appendItem(room, key, in)
 	e.at, e.exists, e.kept = at, in.Version > 0, false
 	t.account(e, 1)
@@ -140,7 +140,7 @@ func (t *Table) compact() {
 	}
 }
 
-// evacuate moves the live items of a closed block to the open one, and drops the block.
+// evacuate moves the live items of a closed block to the block of the survivors, and drops the block.
 func (t *Table) evacuate(index uint32) {
 	t.view.mu.Lock()
 	defer t.view.mu.Unlock()
@@ -158,7 +158,7 @@ func (t *Table) evacuate(index uint32) {
 			id = t.entries.at(id).chain
 		}
 		if id != none {
-			to, room := t.arena.allocate(size)
+			to, room := t.arena.allocate(&t.arena.survivors, size)
 			copy(room[:size], it)
 			t.entries.at(id).at = to
 			t.arena.free(from) // the last one drops the block
