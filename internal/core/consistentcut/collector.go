@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"unicode/utf8"
 
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
@@ -178,7 +178,7 @@ func (e *entry) decode() *rkcyv1.Change {
 		after  rkcyv1.Instance
 	}{}
 	both.change.After = &both.after
-	_ = both.change.UnmarshalVT(e.raw) // it has succeeded in Collector.peek
+	_ = codec.MergeUntrusted(e.raw, &both.change) // it has succeeded in Collector.peek
 	return &both.change
 }
 
@@ -191,8 +191,7 @@ func (c *Collector) peek(raw []byte) *rkcyv1.Change {
 	if len(raw) == 0 || raw[0] != keyTag { // the change of an instance begins with its key
 		return nil
 	}
-	// UnmarshalVT does not check strings. The caller passes a record that is not valid to the decoder that does.
-	valid := c.scratch.UnmarshalVT(raw) == nil && utf8.ValidString(c.scratch.GetKey())
+	valid := codec.MergeUntrusted(raw, &c.scratch) == nil // if not, the caller decodes it again for the error
 	if !valid || c.scratch.GetOutcomes() != nil || c.scratch.GetPending() != nil {
 		return nil
 	}
