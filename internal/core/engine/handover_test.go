@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -16,7 +17,7 @@ import (
 // requestOf returns the request that has the record r.
 func requestOf(r logrecord.Record) *txnstate.Request {
 	decoded := &rkcyv1.ProcessRecord{}
-	serialized(nil, decoded.UnmarshalVT(r.Value))
+	serialized(nil, codec.Unmarshal(r.Value, decoded))
 	v := decoded.GetVisit()
 	return &txnstate.Request{
 		Topic: r.Topic, Partition: r.Partition, Key: string(r.Key), Headers: r.Headers, Writer: r.Writer, Sequence: r.Sequence,
