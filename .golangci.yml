@@ -68,6 +68,10 @@ linters:
       - path: ^test/internal/release/
         text: G703
         linters: [gosec]
+      # The decoder writes to the fields of generated structs by their offsets.
+      - path: ^internal/base/codec/
+        text: G103
+        linters: [gosec]
       # A reading of the clock is rounded down: time.Now().UnixMilli(), now.UnixMilli().
       - text: '\b(Now\(\)|now)\.Unix(Milli)?`'
         linters: [forbidigo]

@@ -1,10 +1,12 @@
-// Package codec encodes, decodes and copies protobuf messages. It uses the methods that vtprotobuf generates if a
-// message has them, and the protobuf runtime otherwise.
+// Package codec encodes, decodes and copies protobuf messages. It has faster ways for a message with the methods that
+// vtprotobuf generates, and uses the protobuf runtime otherwise.
 //
-// The generated methods check neither UTF-8 nor nesting depth, write maps in random order, and read some unusual
-// encodings differently from the runtime. So this package scans the bytes in one pass, and leaves everything that is
-// not plainly regular to the runtime. Results and errors are therefore the runtime's, with two exceptions: generated
-// methods drop the unknown fields of well-known types, and -0 in a float field without presence is always encoded as 0.
+// The generated encoders check no UTF-8, and write maps in random order. So this package scans their bytes in one pass,
+// and leaves everything that is not plainly regular to the runtime. Decoders are not generated: one decoder follows a
+// table for each type, which takes fewer allocations and no code.
+//
+// Results and errors are the runtime's, with two exceptions: generated methods drop the unknown fields of well-known
+// types, and -0 in a float field without presence is always encoded as 0.
 //
 // The package must not depend on any other part of the platform except internal/base.
 package codec
@@ -23,7 +25,6 @@ type Generated interface {
 	proto.Message
 	SizeVT() int
 	MarshalToSizedBufferVT([]byte) (int, error)
-	UnmarshalVT([]byte) error
 }
 
 // Size returns the length of the encoding of m. It may count too much for -0, and for a oneof that holds a nil message.
@@ -121,15 +122,7 @@ func Unmarshal(raw []byte, m proto.Message) error {
 }
 
 // UnmarshalNew is a faster Unmarshal for an empty m.
-func UnmarshalNew(raw []byte, m proto.Message) error {
-	if g, ok := m.(Generated); ok {
-		if g.UnmarshalVT(raw) == nil {
-			return nil
-		}
-		// The runtime accepts more: it keeps a field whose type has changed as an unknown field.
-	}
-	return proto.Unmarshal(raw, m)
-}
+func UnmarshalNew(raw []byte, m proto.Message) error { return decoding{trusted: true}.merge(raw, m) }
 
 // UnmarshalUntrusted is like Unmarshal for bytes from any source. It refuses malformed bytes, invalid UTF-8 and
 // excessive nesting, and keeps unknown fields.
@@ -141,19 +134,11 @@ func UnmarshalUntrusted(raw []byte, m proto.Message) error {
 // UnmarshalKnown is like UnmarshalUntrusted, but discards unknown fields at any depth.
 func UnmarshalKnown(raw []byte, m proto.Message) error {
 	proto.Reset(m)
-	return mergeUntrusted(raw, m, true)
+	return decoding{discardUnknown: true}.merge(raw, m)
 }
 
 // MergeUntrusted is like UnmarshalUntrusted, but merges raw into m. It may overwrite the memory of m's bytes fields.
-func MergeUntrusted(raw []byte, m proto.Message) error { return mergeUntrusted(raw, m, false) }
-
-func mergeUntrusted(raw []byte, m proto.Message, discardUnknown bool) error {
-	// An unknown field makes the encoding irregular.
-	if g, ok := m.(Generated); ok && ScanAs(m, raw).flags&irregular == 0 {
-		return g.UnmarshalVT(raw)
-	}
-	return proto.UnmarshalOptions{Merge: true, DiscardUnknown: discardUnknown}.Unmarshal(raw, m)
-}
+func MergeUntrusted(raw []byte, m proto.Message) error { return decoding{}.merge(raw, m) }
 
 // Sanitize checks untrusted bytes as UnmarshalUntrusted does, and returns what AppendReport would return for their
 // value without its unknown fields. The result is thus the same for every encoding of a value, except within an Any;
@@ -163,7 +148,7 @@ func Sanitize(mt protoreflect.MessageType, raw []byte) ([]byte, Report, error) {
 		return raw, r, nil
 	}
 	m := mt.New().Interface()
-	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(raw, m); err != nil {
+	if err := UnmarshalKnown(raw, m); err != nil {
 		return nil, Report{}, err
 	}
 	return AppendReport(nil, m)

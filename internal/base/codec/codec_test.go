@@ -49,7 +49,7 @@ func samples() []*sample {
 
 func deterministic(t testing.TB, m proto.Message) []byte {
 	t.Helper()
-	raw, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
+	raw, err := proto.MarshalOptions{Deterministic: true, AllowPartial: true}.Marshal(m)
 	if err != nil {
 		t.Fatal(err)
 	}

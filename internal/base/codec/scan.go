@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"unicode/utf8"
+	"unsafe"
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
@@ -196,8 +197,11 @@ func (r *Report) packed(element *field, b []byte) {
 	}
 }
 
-func (r *Report) text(f *field, s []byte) {
-	// Most strings are ASCII without NUL: in each byte, the high bit is clear both before and after subtracting 1.
+// IsPlainText reports whether s is ASCII without NUL, as most strings are. It is much faster than a check for UTF-8.
+func IsPlainText(s string) bool { return isPlain(unsafe.Slice(unsafe.StringData(s), len(s))) }
+
+func isPlain(s []byte) bool {
+	// In each such byte, the high bit is clear both before and after subtracting 1.
 	var seen uint64
 	switch n := len(s); {
 	case n >= 8:
@@ -214,7 +218,11 @@ func (r *Report) text(f *field, s []byte) {
 			seen |= uint64(c | (c - 1))
 		}
 	}
-	if seen&0x8080808080808080 == 0 {
+	return seen&0x8080808080808080 == 0
+}
+
+func (r *Report) text(f *field, s []byte) {
+	if isPlain(s) {
 		return
 	}
 	if !utf8.Valid(s) {

@@ -3,9 +3,9 @@ package codec
 import (
 	"fmt"
 	"math"
-	"reflect"
 	"sync"
 	"sync/atomic"
+	"unsafe"
 
 	"github.com/cespare/xxhash/v2"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -92,25 +92,40 @@ var (
 
 const recentBits = 12
 
-// typedTable is the table of the Go type with the given address.
+// typedTable describes a Go type.
 type typedTable struct {
-	address uintptr
-	*table
+	// typ is that of an interfaceValue.
+	typ   unsafe.Pointer
+	table *table
+	// layout is nil if only the runtime can access the type's fields.
+	layout *layout
+}
+
+// typeOf returns the description of the type of m, or nil unless m is Generated.
+func typeOf(m proto.Message) *typedTable {
+	typ := valueOf(m).typ
+	// Fibonacci hashing. The low bits of an address say little, because types are aligned.
+	cached := &recent[uint64(uintptr(typ))*0x9e3779b97f4a7c15>>(64-recentBits)]
+	if t := cached.Load(); t != nil && t.typ == typ {
+		return t
+	}
+	if _, ok := m.(Generated); !ok { // all dynamic messages have the same Go type
+		return nil
+	}
+	t := &typedTable{typ: typ, table: tableOf(m.ProtoReflect().Descriptor())}
+	if l := layoutOf(m); !l.foreign {
+		t.layout = l
+	}
+	cached.Store(t)
+	return t
 }
 
 // tableFor is like tableOf for the type of m.
 func tableFor(m proto.Message) *table {
-	address := uintptr(reflect.ValueOf(reflect.TypeOf(m)).UnsafePointer())
-	// Fibonacci hashing. The low bits of an address say little, because types are aligned.
-	cached := &recent[uint64(address)*0x9e3779b97f4a7c15>>(64-recentBits)]
-	if t := cached.Load(); t != nil && t.address == address {
+	if t := typeOf(m); t != nil {
 		return t.table
 	}
-	t := tableOf(m.ProtoReflect().Descriptor())
-	if _, ok := m.(Generated); ok { // all dynamic messages have the same Go type
-		cached.Store(&typedTable{address, t})
-	}
-	return t
+	return tableOf(m.ProtoReflect().Descriptor())
 }
 
 // Schema returns a hash of the field numbers of a message type, and of the types within it.

@@ -230,7 +230,7 @@ func TestGenRejectsInvalidProjects(t *testing.T) {
 	if _, err := os.Stat("proto/gone.rkcy.go"); !errors.Is(err, os.ErrNotExist) {
 		t.Error("a leftover file was not removed")
 	}
-	if code, err := os.ReadFile("proto/a_vtproto.pb.go"); err != nil || !bytes.Contains(code, []byte("func (m *A) UnmarshalVT(")) {
+	if code, err := os.ReadFile("proto/a_vtproto.pb.go"); err != nil || !bytes.Contains(code, []byte("func (m *A) MarshalVT(")) {
 		t.Errorf("the methods of vtprotobuf were not generated: %v", err)
 	}
 	// Removing a field without reserving it is rejected, because stored data may still contain it.

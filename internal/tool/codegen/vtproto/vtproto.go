@@ -1,5 +1,6 @@
 // Package vtproto generates the methods that package codec uses in place of the protobuf runtime. It links
-// vtprotobuf's generator, so that applications need not install it.
+// vtprotobuf's generator, so that applications need not install it. It generates no decoders, because
+// package codec has a faster one for all types.
 package vtproto
 
 import (
@@ -11,7 +12,6 @@ import (
 	_ "github.com/planetscale/vtprotobuf/features/equal"
 	_ "github.com/planetscale/vtprotobuf/features/marshal"
 	_ "github.com/planetscale/vtprotobuf/features/size"
-	_ "github.com/planetscale/vtprotobuf/features/unmarshal"
 	"github.com/planetscale/vtprotobuf/generator"
 	"google.golang.org/protobuf/compiler/protogen"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -56,7 +56,7 @@ func generateFile(plugin *protogen.Plugin, f *protogen.File) error {
 	// If a file is marked when the generator is created, the code assumes that every message of its package has the
 	// methods. Otherwise it checks at run time.
 	f.Generate = !slices.ContainsFunc(f.Messages, usesSibling)
-	g, err := generator.NewGenerator(plugin, []string{"clone", "equal", "marshal", "size", "unmarshal"},
+	g, err := generator.NewGenerator(plugin, []string{"clone", "equal", "marshal", "size"},
 		&generator.Config{AllowEmpty: true})
 	if err != nil {
 		return err

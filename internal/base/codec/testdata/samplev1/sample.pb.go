@@ -11,6 +11,7 @@ import (
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	descriptorpb "google.golang.org/protobuf/types/descriptorpb"
 	anypb "google.golang.org/protobuf/types/known/anypb"
+	structpb "google.golang.org/protobuf/types/known/structpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
@@ -384,11 +385,622 @@ func (*Sample_Amount) isSample_Second() {}
 
 func (*Sample_Yes) isSample_Second() {}
 
+// Shapes has a field of each type in each of the ways in which a Go struct can hold it.
+type Shapes struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	OneBool       bool                   `protobuf:"varint,1,opt,name=one_bool,json=oneBool,proto3" json:"one_bool,omitempty"`
+	OneInt32      int32                  `protobuf:"varint,2,opt,name=one_int32,json=oneInt32,proto3" json:"one_int32,omitempty"`
+	OneSint32     int32                  `protobuf:"zigzag32,3,opt,name=one_sint32,json=oneSint32,proto3" json:"one_sint32,omitempty"`
+	OneUint32     uint32                 `protobuf:"varint,4,opt,name=one_uint32,json=oneUint32,proto3" json:"one_uint32,omitempty"`
+	OneInt64      int64                  `protobuf:"varint,5,opt,name=one_int64,json=oneInt64,proto3" json:"one_int64,omitempty"`
+	OneSint64     int64                  `protobuf:"zigzag64,6,opt,name=one_sint64,json=oneSint64,proto3" json:"one_sint64,omitempty"`
+	OneUint64     uint64                 `protobuf:"varint,7,opt,name=one_uint64,json=oneUint64,proto3" json:"one_uint64,omitempty"`
+	OneFixed32    uint32                 `protobuf:"fixed32,8,opt,name=one_fixed32,json=oneFixed32,proto3" json:"one_fixed32,omitempty"`
+	OneSfixed32   int32                  `protobuf:"fixed32,9,opt,name=one_sfixed32,json=oneSfixed32,proto3" json:"one_sfixed32,omitempty"`
+	OneFloat      float32                `protobuf:"fixed32,10,opt,name=one_float,json=oneFloat,proto3" json:"one_float,omitempty"`
+	OneFixed64    uint64                 `protobuf:"fixed64,11,opt,name=one_fixed64,json=oneFixed64,proto3" json:"one_fixed64,omitempty"`
+	OneSfixed64   int64                  `protobuf:"fixed64,12,opt,name=one_sfixed64,json=oneSfixed64,proto3" json:"one_sfixed64,omitempty"`
+	OneDouble     float64                `protobuf:"fixed64,13,opt,name=one_double,json=oneDouble,proto3" json:"one_double,omitempty"`
+	OneString     string                 `protobuf:"bytes,14,opt,name=one_string,json=oneString,proto3" json:"one_string,omitempty"`
+	OneBytes      []byte                 `protobuf:"bytes,15,opt,name=one_bytes,json=oneBytes,proto3" json:"one_bytes,omitempty"`
+	OneColor      Sample_Color           `protobuf:"varint,16,opt,name=one_color,json=oneColor,proto3,enum=codec.sample.v1.Sample_Color" json:"one_color,omitempty"`
+	OneShapes     *Shapes                `protobuf:"bytes,17,opt,name=one_shapes,json=oneShapes,proto3" json:"one_shapes,omitempty"`
+	MaybeBool     *bool                  `protobuf:"varint,18,opt,name=maybe_bool,json=maybeBool,proto3,oneof" json:"maybe_bool,omitempty"`
+	MaybeInt32    *int32                 `protobuf:"varint,19,opt,name=maybe_int32,json=maybeInt32,proto3,oneof" json:"maybe_int32,omitempty"`
+	MaybeSint32   *int32                 `protobuf:"zigzag32,20,opt,name=maybe_sint32,json=maybeSint32,proto3,oneof" json:"maybe_sint32,omitempty"`
+	MaybeUint32   *uint32                `protobuf:"varint,21,opt,name=maybe_uint32,json=maybeUint32,proto3,oneof" json:"maybe_uint32,omitempty"`
+	MaybeInt64    *int64                 `protobuf:"varint,22,opt,name=maybe_int64,json=maybeInt64,proto3,oneof" json:"maybe_int64,omitempty"`
+	MaybeSint64   *int64                 `protobuf:"zigzag64,23,opt,name=maybe_sint64,json=maybeSint64,proto3,oneof" json:"maybe_sint64,omitempty"`
+	MaybeUint64   *uint64                `protobuf:"varint,24,opt,name=maybe_uint64,json=maybeUint64,proto3,oneof" json:"maybe_uint64,omitempty"`
+	MaybeFixed32  *uint32                `protobuf:"fixed32,25,opt,name=maybe_fixed32,json=maybeFixed32,proto3,oneof" json:"maybe_fixed32,omitempty"`
+	MaybeSfixed32 *int32                 `protobuf:"fixed32,26,opt,name=maybe_sfixed32,json=maybeSfixed32,proto3,oneof" json:"maybe_sfixed32,omitempty"`
+	MaybeFloat    *float32               `protobuf:"fixed32,27,opt,name=maybe_float,json=maybeFloat,proto3,oneof" json:"maybe_float,omitempty"`
+	MaybeFixed64  *uint64                `protobuf:"fixed64,28,opt,name=maybe_fixed64,json=maybeFixed64,proto3,oneof" json:"maybe_fixed64,omitempty"`
+	MaybeSfixed64 *int64                 `protobuf:"fixed64,29,opt,name=maybe_sfixed64,json=maybeSfixed64,proto3,oneof" json:"maybe_sfixed64,omitempty"`
+	MaybeDouble   *float64               `protobuf:"fixed64,30,opt,name=maybe_double,json=maybeDouble,proto3,oneof" json:"maybe_double,omitempty"`
+	MaybeString   *string                `protobuf:"bytes,31,opt,name=maybe_string,json=maybeString,proto3,oneof" json:"maybe_string,omitempty"`
+	MaybeBytes    []byte                 `protobuf:"bytes,32,opt,name=maybe_bytes,json=maybeBytes,proto3,oneof" json:"maybe_bytes,omitempty"`
+	MaybeColor    *Sample_Color          `protobuf:"varint,33,opt,name=maybe_color,json=maybeColor,proto3,enum=codec.sample.v1.Sample_Color,oneof" json:"maybe_color,omitempty"`
+	MaybeShapes   *Shapes                `protobuf:"bytes,34,opt,name=maybe_shapes,json=maybeShapes,proto3,oneof" json:"maybe_shapes,omitempty"`
+	ManyBool      []bool                 `protobuf:"varint,35,rep,packed,name=many_bool,json=manyBool,proto3" json:"many_bool,omitempty"`
+	ManyInt32     []int32                `protobuf:"varint,36,rep,packed,name=many_int32,json=manyInt32,proto3" json:"many_int32,omitempty"`
+	ManySint32    []int32                `protobuf:"zigzag32,37,rep,packed,name=many_sint32,json=manySint32,proto3" json:"many_sint32,omitempty"`
+	ManyUint32    []uint32               `protobuf:"varint,38,rep,packed,name=many_uint32,json=manyUint32,proto3" json:"many_uint32,omitempty"`
+	ManyInt64     []int64                `protobuf:"varint,39,rep,packed,name=many_int64,json=manyInt64,proto3" json:"many_int64,omitempty"`
+	ManySint64    []int64                `protobuf:"zigzag64,40,rep,packed,name=many_sint64,json=manySint64,proto3" json:"many_sint64,omitempty"`
+	ManyUint64    []uint64               `protobuf:"varint,41,rep,packed,name=many_uint64,json=manyUint64,proto3" json:"many_uint64,omitempty"`
+	ManyFixed32   []uint32               `protobuf:"fixed32,42,rep,packed,name=many_fixed32,json=manyFixed32,proto3" json:"many_fixed32,omitempty"`
+	ManySfixed32  []int32                `protobuf:"fixed32,43,rep,packed,name=many_sfixed32,json=manySfixed32,proto3" json:"many_sfixed32,omitempty"`
+	ManyFloat     []float32              `protobuf:"fixed32,44,rep,packed,name=many_float,json=manyFloat,proto3" json:"many_float,omitempty"`
+	ManyFixed64   []uint64               `protobuf:"fixed64,45,rep,packed,name=many_fixed64,json=manyFixed64,proto3" json:"many_fixed64,omitempty"`
+	ManySfixed64  []int64                `protobuf:"fixed64,46,rep,packed,name=many_sfixed64,json=manySfixed64,proto3" json:"many_sfixed64,omitempty"`
+	ManyDouble    []float64              `protobuf:"fixed64,47,rep,packed,name=many_double,json=manyDouble,proto3" json:"many_double,omitempty"`
+	ManyString    []string               `protobuf:"bytes,48,rep,name=many_string,json=manyString,proto3" json:"many_string,omitempty"`
+	ManyBytes     [][]byte               `protobuf:"bytes,49,rep,name=many_bytes,json=manyBytes,proto3" json:"many_bytes,omitempty"`
+	ManyColor     []Sample_Color         `protobuf:"varint,50,rep,packed,name=many_color,json=manyColor,proto3,enum=codec.sample.v1.Sample_Color" json:"many_color,omitempty"`
+	ManyShapes    []*Shapes              `protobuf:"bytes,51,rep,name=many_shapes,json=manyShapes,proto3" json:"many_shapes,omitempty"`
+	// Types that are valid to be assigned to Choice:
+	//
+	//	*Shapes_ChosenBool
+	//	*Shapes_ChosenSint32
+	//	*Shapes_ChosenDouble
+	//	*Shapes_ChosenString
+	//	*Shapes_ChosenBytes
+	//	*Shapes_ChosenShapes
+	Choice          isShapes_Choice        `protobuf_oneof:"choice"`
+	StringToBytes   map[string][]byte      `protobuf:"bytes,58,rep,name=string_to_bytes,json=stringToBytes,proto3" json:"string_to_bytes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	BoolToDouble    map[bool]float64       `protobuf:"bytes,59,rep,name=bool_to_double,json=boolToDouble,proto3" json:"bool_to_double,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"fixed64,2,opt,name=value"`
+	Sint64ToColor   map[int64]Sample_Color `protobuf:"bytes,60,rep,name=sint64_to_color,json=sint64ToColor,proto3" json:"sint64_to_color,omitempty" protobuf_key:"zigzag64,1,opt,name=key" protobuf_val:"varint,2,opt,name=value,enum=codec.sample.v1.Sample_Color"`
+	Fixed32ToString map[uint32]string      `protobuf:"bytes,61,rep,name=fixed32_to_string,json=fixed32ToString,proto3" json:"fixed32_to_string,omitempty" protobuf_key:"fixed32,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	StringToShapes  map[string]*Shapes     `protobuf:"bytes,62,rep,name=string_to_shapes,json=stringToShapes,proto3" json:"string_to_shapes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Value           *structpb.Value        `protobuf:"bytes,63,opt,name=value,proto3" json:"value,omitempty"`
+	Sample          *Sample                `protobuf:"bytes,64,opt,name=sample,proto3" json:"sample,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *Shapes) Reset() {
+	*x = Shapes{}
+	mi := &file_samplev1_sample_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Shapes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Shapes) ProtoMessage() {}
+
+func (x *Shapes) ProtoReflect() protoreflect.Message {
+	mi := &file_samplev1_sample_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Shapes.ProtoReflect.Descriptor instead.
+func (*Shapes) Descriptor() ([]byte, []int) {
+	return file_samplev1_sample_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Shapes) GetOneBool() bool {
+	if x != nil {
+		return x.OneBool
+	}
+	return false
+}
+
+func (x *Shapes) GetOneInt32() int32 {
+	if x != nil {
+		return x.OneInt32
+	}
+	return 0
+}
+
+func (x *Shapes) GetOneSint32() int32 {
+	if x != nil {
+		return x.OneSint32
+	}
+	return 0
+}
+
+func (x *Shapes) GetOneUint32() uint32 {
+	if x != nil {
+		return x.OneUint32
+	}
+	return 0
+}
+
+func (x *Shapes) GetOneInt64() int64 {
+	if x != nil {
+		return x.OneInt64
+	}
+	return 0
+}
+
+func (x *Shapes) GetOneSint64() int64 {
+	if x != nil {
+		return x.OneSint64
+	}
+	return 0
+}
+
+func (x *Shapes) GetOneUint64() uint64 {
+	if x != nil {
+		return x.OneUint64
+	}
+	return 0
+}
+
+func (x *Shapes) GetOneFixed32() uint32 {
+	if x != nil {
+		return x.OneFixed32
+	}
+	return 0
+}
+
+func (x *Shapes) GetOneSfixed32() int32 {
+	if x != nil {
+		return x.OneSfixed32
+	}
+	return 0
+}
+
+func (x *Shapes) GetOneFloat() float32 {
+	if x != nil {
+		return x.OneFloat
+	}
+	return 0
+}
+
+func (x *Shapes) GetOneFixed64() uint64 {
+	if x != nil {
+		return x.OneFixed64
+	}
+	return 0
+}
+
+func (x *Shapes) GetOneSfixed64() int64 {
+	if x != nil {
+		return x.OneSfixed64
+	}
+	return 0
+}
+
+func (x *Shapes) GetOneDouble() float64 {
+	if x != nil {
+		return x.OneDouble
+	}
+	return 0
+}
+
+func (x *Shapes) GetOneString() string {
+	if x != nil {
+		return x.OneString
+	}
+	return ""
+}
+
+func (x *Shapes) GetOneBytes() []byte {
+	if x != nil {
+		return x.OneBytes
+	}
+	return nil
+}
+
+func (x *Shapes) GetOneColor() Sample_Color {
+	if x != nil {
+		return x.OneColor
+	}
+	return Sample_COLOR_UNSPECIFIED
+}
+
+func (x *Shapes) GetOneShapes() *Shapes {
+	if x != nil {
+		return x.OneShapes
+	}
+	return nil
+}
+
+func (x *Shapes) GetMaybeBool() bool {
+	if x != nil && x.MaybeBool != nil {
+		return *x.MaybeBool
+	}
+	return false
+}
+
+func (x *Shapes) GetMaybeInt32() int32 {
+	if x != nil && x.MaybeInt32 != nil {
+		return *x.MaybeInt32
+	}
+	return 0
+}
+
+func (x *Shapes) GetMaybeSint32() int32 {
+	if x != nil && x.MaybeSint32 != nil {
+		return *x.MaybeSint32
+	}
+	return 0
+}
+
+func (x *Shapes) GetMaybeUint32() uint32 {
+	if x != nil && x.MaybeUint32 != nil {
+		return *x.MaybeUint32
+	}
+	return 0
+}
+
+func (x *Shapes) GetMaybeInt64() int64 {
+	if x != nil && x.MaybeInt64 != nil {
+		return *x.MaybeInt64
+	}
+	return 0
+}
+
+func (x *Shapes) GetMaybeSint64() int64 {
+	if x != nil && x.MaybeSint64 != nil {
+		return *x.MaybeSint64
+	}
+	return 0
+}
+
+func (x *Shapes) GetMaybeUint64() uint64 {
+	if x != nil && x.MaybeUint64 != nil {
+		return *x.MaybeUint64
+	}
+	return 0
+}
+
+func (x *Shapes) GetMaybeFixed32() uint32 {
+	if x != nil && x.MaybeFixed32 != nil {
+		return *x.MaybeFixed32
+	}
+	return 0
+}
+
+func (x *Shapes) GetMaybeSfixed32() int32 {
+	if x != nil && x.MaybeSfixed32 != nil {
+		return *x.MaybeSfixed32
+	}
+	return 0
+}
+
+func (x *Shapes) GetMaybeFloat() float32 {
+	if x != nil && x.MaybeFloat != nil {
+		return *x.MaybeFloat
+	}
+	return 0
+}
+
+func (x *Shapes) GetMaybeFixed64() uint64 {
+	if x != nil && x.MaybeFixed64 != nil {
+		return *x.MaybeFixed64
+	}
+	return 0
+}
+
+func (x *Shapes) GetMaybeSfixed64() int64 {
+	if x != nil && x.MaybeSfixed64 != nil {
+		return *x.MaybeSfixed64
+	}
+	return 0
+}
+
+func (x *Shapes) GetMaybeDouble() float64 {
+	if x != nil && x.MaybeDouble != nil {
+		return *x.MaybeDouble
+	}
+	return 0
+}
+
+func (x *Shapes) GetMaybeString() string {
+	if x != nil && x.MaybeString != nil {
+		return *x.MaybeString
+	}
+	return ""
+}
+
+func (x *Shapes) GetMaybeBytes() []byte {
+	if x != nil {
+		return x.MaybeBytes
+	}
+	return nil
+}
+
+func (x *Shapes) GetMaybeColor() Sample_Color {
+	if x != nil && x.MaybeColor != nil {
+		return *x.MaybeColor
+	}
+	return Sample_COLOR_UNSPECIFIED
+}
+
+func (x *Shapes) GetMaybeShapes() *Shapes {
+	if x != nil {
+		return x.MaybeShapes
+	}
+	return nil
+}
+
+func (x *Shapes) GetManyBool() []bool {
+	if x != nil {
+		return x.ManyBool
+	}
+	return nil
+}
+
+func (x *Shapes) GetManyInt32() []int32 {
+	if x != nil {
+		return x.ManyInt32
+	}
+	return nil
+}
+
+func (x *Shapes) GetManySint32() []int32 {
+	if x != nil {
+		return x.ManySint32
+	}
+	return nil
+}
+
+func (x *Shapes) GetManyUint32() []uint32 {
+	if x != nil {
+		return x.ManyUint32
+	}
+	return nil
+}
+
+func (x *Shapes) GetManyInt64() []int64 {
+	if x != nil {
+		return x.ManyInt64
+	}
+	return nil
+}
+
+func (x *Shapes) GetManySint64() []int64 {
+	if x != nil {
+		return x.ManySint64
+	}
+	return nil
+}
+
+func (x *Shapes) GetManyUint64() []uint64 {
+	if x != nil {
+		return x.ManyUint64
+	}
+	return nil
+}
+
+func (x *Shapes) GetManyFixed32() []uint32 {
+	if x != nil {
+		return x.ManyFixed32
+	}
+	return nil
+}
+
+func (x *Shapes) GetManySfixed32() []int32 {
+	if x != nil {
+		return x.ManySfixed32
+	}
+	return nil
+}
+
+func (x *Shapes) GetManyFloat() []float32 {
+	if x != nil {
+		return x.ManyFloat
+	}
+	return nil
+}
+
+func (x *Shapes) GetManyFixed64() []uint64 {
+	if x != nil {
+		return x.ManyFixed64
+	}
+	return nil
+}
+
+func (x *Shapes) GetManySfixed64() []int64 {
+	if x != nil {
+		return x.ManySfixed64
+	}
+	return nil
+}
+
+func (x *Shapes) GetManyDouble() []float64 {
+	if x != nil {
+		return x.ManyDouble
+	}
+	return nil
+}
+
+func (x *Shapes) GetManyString() []string {
+	if x != nil {
+		return x.ManyString
+	}
+	return nil
+}
+
+func (x *Shapes) GetManyBytes() [][]byte {
+	if x != nil {
+		return x.ManyBytes
+	}
+	return nil
+}
+
+func (x *Shapes) GetManyColor() []Sample_Color {
+	if x != nil {
+		return x.ManyColor
+	}
+	return nil
+}
+
+func (x *Shapes) GetManyShapes() []*Shapes {
+	if x != nil {
+		return x.ManyShapes
+	}
+	return nil
+}
+
+func (x *Shapes) GetChoice() isShapes_Choice {
+	if x != nil {
+		return x.Choice
+	}
+	return nil
+}
+
+func (x *Shapes) GetChosenBool() bool {
+	if x != nil {
+		if x, ok := x.Choice.(*Shapes_ChosenBool); ok {
+			return x.ChosenBool
+		}
+	}
+	return false
+}
+
+func (x *Shapes) GetChosenSint32() int32 {
+	if x != nil {
+		if x, ok := x.Choice.(*Shapes_ChosenSint32); ok {
+			return x.ChosenSint32
+		}
+	}
+	return 0
+}
+
+func (x *Shapes) GetChosenDouble() float64 {
+	if x != nil {
+		if x, ok := x.Choice.(*Shapes_ChosenDouble); ok {
+			return x.ChosenDouble
+		}
+	}
+	return 0
+}
+
+func (x *Shapes) GetChosenString() string {
+	if x != nil {
+		if x, ok := x.Choice.(*Shapes_ChosenString); ok {
+			return x.ChosenString
+		}
+	}
+	return ""
+}
+
+func (x *Shapes) GetChosenBytes() []byte {
+	if x != nil {
+		if x, ok := x.Choice.(*Shapes_ChosenBytes); ok {
+			return x.ChosenBytes
+		}
+	}
+	return nil
+}
+
+func (x *Shapes) GetChosenShapes() *Shapes {
+	if x != nil {
+		if x, ok := x.Choice.(*Shapes_ChosenShapes); ok {
+			return x.ChosenShapes
+		}
+	}
+	return nil
+}
+
+func (x *Shapes) GetStringToBytes() map[string][]byte {
+	if x != nil {
+		return x.StringToBytes
+	}
+	return nil
+}
+
+func (x *Shapes) GetBoolToDouble() map[bool]float64 {
+	if x != nil {
+		return x.BoolToDouble
+	}
+	return nil
+}
+
+func (x *Shapes) GetSint64ToColor() map[int64]Sample_Color {
+	if x != nil {
+		return x.Sint64ToColor
+	}
+	return nil
+}
+
+func (x *Shapes) GetFixed32ToString() map[uint32]string {
+	if x != nil {
+		return x.Fixed32ToString
+	}
+	return nil
+}
+
+func (x *Shapes) GetStringToShapes() map[string]*Shapes {
+	if x != nil {
+		return x.StringToShapes
+	}
+	return nil
+}
+
+func (x *Shapes) GetValue() *structpb.Value {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *Shapes) GetSample() *Sample {
+	if x != nil {
+		return x.Sample
+	}
+	return nil
+}
+
+type isShapes_Choice interface {
+	isShapes_Choice()
+}
+
+type Shapes_ChosenBool struct {
+	ChosenBool bool `protobuf:"varint,52,opt,name=chosen_bool,json=chosenBool,proto3,oneof"`
+}
+
+type Shapes_ChosenSint32 struct {
+	ChosenSint32 int32 `protobuf:"zigzag32,53,opt,name=chosen_sint32,json=chosenSint32,proto3,oneof"`
+}
+
+type Shapes_ChosenDouble struct {
+	ChosenDouble float64 `protobuf:"fixed64,54,opt,name=chosen_double,json=chosenDouble,proto3,oneof"`
+}
+
+type Shapes_ChosenString struct {
+	ChosenString string `protobuf:"bytes,55,opt,name=chosen_string,json=chosenString,proto3,oneof"`
+}
+
+type Shapes_ChosenBytes struct {
+	ChosenBytes []byte `protobuf:"bytes,56,opt,name=chosen_bytes,json=chosenBytes,proto3,oneof"`
+}
+
+type Shapes_ChosenShapes struct {
+	ChosenShapes *Shapes `protobuf:"bytes,57,opt,name=chosen_shapes,json=chosenShapes,proto3,oneof"`
+}
+
+func (*Shapes_ChosenBool) isShapes_Choice() {}
+
+func (*Shapes_ChosenSint32) isShapes_Choice() {}
+
+func (*Shapes_ChosenDouble) isShapes_Choice() {}
+
+func (*Shapes_ChosenString) isShapes_Choice() {}
+
+func (*Shapes_ChosenBytes) isShapes_Choice() {}
+
+func (*Shapes_ChosenShapes) isShapes_Choice() {}
+
 var File_samplev1_sample_proto protoreflect.FileDescriptor
 
 const file_samplev1_sample_proto_rawDesc = "" +
 	"\n" +
-	"\x15samplev1/sample.proto\x12\x0fcodec.sample.v1\x1a\x19google/protobuf/any.proto\x1a google/protobuf/descriptor.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf1\b\n" +
+	"\x15samplev1/sample.proto\x12\x0fcodec.sample.v1\x1a\x19google/protobuf/any.proto\x1a google/protobuf/descriptor.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf1\b\n" +
 	"\x06Sample\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x12\n" +
@@ -429,7 +1041,135 @@ const file_samplev1_sample_proto_rawDesc = "" +
 	"\tCOLOR_RED\x10\x01B\a\n" +
 	"\x05firstB\b\n" +
 	"\x06secondB\b\n" +
-	"\x06_maybeBJZHgithub.com/rocketcycle/rocketcycle/internal/base/codec/testdata/samplev1b\x06proto3"
+	"\x06_maybe\"\xc6\x1a\n" +
+	"\x06Shapes\x12\x19\n" +
+	"\bone_bool\x18\x01 \x01(\bR\aoneBool\x12\x1b\n" +
+	"\tone_int32\x18\x02 \x01(\x05R\boneInt32\x12\x1d\n" +
+	"\n" +
+	"one_sint32\x18\x03 \x01(\x11R\toneSint32\x12\x1d\n" +
+	"\n" +
+	"one_uint32\x18\x04 \x01(\rR\toneUint32\x12\x1b\n" +
+	"\tone_int64\x18\x05 \x01(\x03R\boneInt64\x12\x1d\n" +
+	"\n" +
+	"one_sint64\x18\x06 \x01(\x12R\toneSint64\x12\x1d\n" +
+	"\n" +
+	"one_uint64\x18\a \x01(\x04R\toneUint64\x12\x1f\n" +
+	"\vone_fixed32\x18\b \x01(\aR\n" +
+	"oneFixed32\x12!\n" +
+	"\fone_sfixed32\x18\t \x01(\x0fR\voneSfixed32\x12\x1b\n" +
+	"\tone_float\x18\n" +
+	" \x01(\x02R\boneFloat\x12\x1f\n" +
+	"\vone_fixed64\x18\v \x01(\x06R\n" +
+	"oneFixed64\x12!\n" +
+	"\fone_sfixed64\x18\f \x01(\x10R\voneSfixed64\x12\x1d\n" +
+	"\n" +
+	"one_double\x18\r \x01(\x01R\toneDouble\x12\x1d\n" +
+	"\n" +
+	"one_string\x18\x0e \x01(\tR\toneString\x12\x1b\n" +
+	"\tone_bytes\x18\x0f \x01(\fR\boneBytes\x12:\n" +
+	"\tone_color\x18\x10 \x01(\x0e2\x1d.codec.sample.v1.Sample.ColorR\boneColor\x126\n" +
+	"\n" +
+	"one_shapes\x18\x11 \x01(\v2\x17.codec.sample.v1.ShapesR\toneShapes\x12\"\n" +
+	"\n" +
+	"maybe_bool\x18\x12 \x01(\bH\x01R\tmaybeBool\x88\x01\x01\x12$\n" +
+	"\vmaybe_int32\x18\x13 \x01(\x05H\x02R\n" +
+	"maybeInt32\x88\x01\x01\x12&\n" +
+	"\fmaybe_sint32\x18\x14 \x01(\x11H\x03R\vmaybeSint32\x88\x01\x01\x12&\n" +
+	"\fmaybe_uint32\x18\x15 \x01(\rH\x04R\vmaybeUint32\x88\x01\x01\x12$\n" +
+	"\vmaybe_int64\x18\x16 \x01(\x03H\x05R\n" +
+	"maybeInt64\x88\x01\x01\x12&\n" +
+	"\fmaybe_sint64\x18\x17 \x01(\x12H\x06R\vmaybeSint64\x88\x01\x01\x12&\n" +
+	"\fmaybe_uint64\x18\x18 \x01(\x04H\aR\vmaybeUint64\x88\x01\x01\x12(\n" +
+	"\rmaybe_fixed32\x18\x19 \x01(\aH\bR\fmaybeFixed32\x88\x01\x01\x12*\n" +
+	"\x0emaybe_sfixed32\x18\x1a \x01(\x0fH\tR\rmaybeSfixed32\x88\x01\x01\x12$\n" +
+	"\vmaybe_float\x18\x1b \x01(\x02H\n" +
+	"R\n" +
+	"maybeFloat\x88\x01\x01\x12(\n" +
+	"\rmaybe_fixed64\x18\x1c \x01(\x06H\vR\fmaybeFixed64\x88\x01\x01\x12*\n" +
+	"\x0emaybe_sfixed64\x18\x1d \x01(\x10H\fR\rmaybeSfixed64\x88\x01\x01\x12&\n" +
+	"\fmaybe_double\x18\x1e \x01(\x01H\rR\vmaybeDouble\x88\x01\x01\x12&\n" +
+	"\fmaybe_string\x18\x1f \x01(\tH\x0eR\vmaybeString\x88\x01\x01\x12$\n" +
+	"\vmaybe_bytes\x18  \x01(\fH\x0fR\n" +
+	"maybeBytes\x88\x01\x01\x12C\n" +
+	"\vmaybe_color\x18! \x01(\x0e2\x1d.codec.sample.v1.Sample.ColorH\x10R\n" +
+	"maybeColor\x88\x01\x01\x12?\n" +
+	"\fmaybe_shapes\x18\" \x01(\v2\x17.codec.sample.v1.ShapesH\x11R\vmaybeShapes\x88\x01\x01\x12\x1b\n" +
+	"\tmany_bool\x18# \x03(\bR\bmanyBool\x12\x1d\n" +
+	"\n" +
+	"many_int32\x18$ \x03(\x05R\tmanyInt32\x12\x1f\n" +
+	"\vmany_sint32\x18% \x03(\x11R\n" +
+	"manySint32\x12\x1f\n" +
+	"\vmany_uint32\x18& \x03(\rR\n" +
+	"manyUint32\x12\x1d\n" +
+	"\n" +
+	"many_int64\x18' \x03(\x03R\tmanyInt64\x12\x1f\n" +
+	"\vmany_sint64\x18( \x03(\x12R\n" +
+	"manySint64\x12\x1f\n" +
+	"\vmany_uint64\x18) \x03(\x04R\n" +
+	"manyUint64\x12!\n" +
+	"\fmany_fixed32\x18* \x03(\aR\vmanyFixed32\x12#\n" +
+	"\rmany_sfixed32\x18+ \x03(\x0fR\fmanySfixed32\x12\x1d\n" +
+	"\n" +
+	"many_float\x18, \x03(\x02R\tmanyFloat\x12!\n" +
+	"\fmany_fixed64\x18- \x03(\x06R\vmanyFixed64\x12#\n" +
+	"\rmany_sfixed64\x18. \x03(\x10R\fmanySfixed64\x12\x1f\n" +
+	"\vmany_double\x18/ \x03(\x01R\n" +
+	"manyDouble\x12\x1f\n" +
+	"\vmany_string\x180 \x03(\tR\n" +
+	"manyString\x12\x1d\n" +
+	"\n" +
+	"many_bytes\x181 \x03(\fR\tmanyBytes\x12<\n" +
+	"\n" +
+	"many_color\x182 \x03(\x0e2\x1d.codec.sample.v1.Sample.ColorR\tmanyColor\x128\n" +
+	"\vmany_shapes\x183 \x03(\v2\x17.codec.sample.v1.ShapesR\n" +
+	"manyShapes\x12!\n" +
+	"\vchosen_bool\x184 \x01(\bH\x00R\n" +
+	"chosenBool\x12%\n" +
+	"\rchosen_sint32\x185 \x01(\x11H\x00R\fchosenSint32\x12%\n" +
+	"\rchosen_double\x186 \x01(\x01H\x00R\fchosenDouble\x12%\n" +
+	"\rchosen_string\x187 \x01(\tH\x00R\fchosenString\x12#\n" +
+	"\fchosen_bytes\x188 \x01(\fH\x00R\vchosenBytes\x12>\n" +
+	"\rchosen_shapes\x189 \x01(\v2\x17.codec.sample.v1.ShapesH\x00R\fchosenShapes\x12R\n" +
+	"\x0fstring_to_bytes\x18: \x03(\v2*.codec.sample.v1.Shapes.StringToBytesEntryR\rstringToBytes\x12O\n" +
+	"\x0ebool_to_double\x18; \x03(\v2).codec.sample.v1.Shapes.BoolToDoubleEntryR\fboolToDouble\x12R\n" +
+	"\x0fsint64_to_color\x18< \x03(\v2*.codec.sample.v1.Shapes.Sint64ToColorEntryR\rsint64ToColor\x12X\n" +
+	"\x11fixed32_to_string\x18= \x03(\v2,.codec.sample.v1.Shapes.Fixed32ToStringEntryR\x0ffixed32ToString\x12U\n" +
+	"\x10string_to_shapes\x18> \x03(\v2+.codec.sample.v1.Shapes.StringToShapesEntryR\x0estringToShapes\x12,\n" +
+	"\x05value\x18? \x01(\v2\x16.google.protobuf.ValueR\x05value\x12/\n" +
+	"\x06sample\x18@ \x01(\v2\x17.codec.sample.v1.SampleR\x06sample\x1a@\n" +
+	"\x12StringToBytesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a?\n" +
+	"\x11BoolToDoubleEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\bR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\x1a_\n" +
+	"\x12Sint64ToColorEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x12R\x03key\x123\n" +
+	"\x05value\x18\x02 \x01(\x0e2\x1d.codec.sample.v1.Sample.ColorR\x05value:\x028\x01\x1aB\n" +
+	"\x14Fixed32ToStringEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\aR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aZ\n" +
+	"\x13StringToShapesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12-\n" +
+	"\x05value\x18\x02 \x01(\v2\x17.codec.sample.v1.ShapesR\x05value:\x028\x01B\b\n" +
+	"\x06choiceB\r\n" +
+	"\v_maybe_boolB\x0e\n" +
+	"\f_maybe_int32B\x0f\n" +
+	"\r_maybe_sint32B\x0f\n" +
+	"\r_maybe_uint32B\x0e\n" +
+	"\f_maybe_int64B\x0f\n" +
+	"\r_maybe_sint64B\x0f\n" +
+	"\r_maybe_uint64B\x10\n" +
+	"\x0e_maybe_fixed32B\x11\n" +
+	"\x0f_maybe_sfixed32B\x0e\n" +
+	"\f_maybe_floatB\x10\n" +
+	"\x0e_maybe_fixed64B\x11\n" +
+	"\x0f_maybe_sfixed64B\x0f\n" +
+	"\r_maybe_doubleB\x0f\n" +
+	"\r_maybe_stringB\x0e\n" +
+	"\f_maybe_bytesB\x0e\n" +
+	"\f_maybe_colorB\x0f\n" +
+	"\r_maybe_shapesBJZHgithub.com/rocketcycle/rocketcycle/internal/base/codec/testdata/samplev1b\x06proto3"
 
 var (
 	file_samplev1_sample_proto_rawDescOnce sync.Once
@@ -444,32 +1184,55 @@ func file_samplev1_sample_proto_rawDescGZIP() []byte {
 }
 
 var file_samplev1_sample_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_samplev1_sample_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_samplev1_sample_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_samplev1_sample_proto_goTypes = []any{
 	(Sample_Color)(0),             // 0: codec.sample.v1.Sample.Color
 	(*Sample)(nil),                // 1: codec.sample.v1.Sample
-	nil,                           // 2: codec.sample.v1.Sample.LabelsEntry
-	nil,                           // 3: codec.sample.v1.Sample.ByNumberEntry
-	(*timestamppb.Timestamp)(nil), // 4: google.protobuf.Timestamp
-	(*anypb.Any)(nil),             // 5: google.protobuf.Any
-	(*descriptorpb.UninterpretedOption_NamePart)(nil), // 6: google.protobuf.UninterpretedOption.NamePart
+	(*Shapes)(nil),                // 2: codec.sample.v1.Shapes
+	nil,                           // 3: codec.sample.v1.Sample.LabelsEntry
+	nil,                           // 4: codec.sample.v1.Sample.ByNumberEntry
+	nil,                           // 5: codec.sample.v1.Shapes.StringToBytesEntry
+	nil,                           // 6: codec.sample.v1.Shapes.BoolToDoubleEntry
+	nil,                           // 7: codec.sample.v1.Shapes.Sint64ToColorEntry
+	nil,                           // 8: codec.sample.v1.Shapes.Fixed32ToStringEntry
+	nil,                           // 9: codec.sample.v1.Shapes.StringToShapesEntry
+	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
+	(*anypb.Any)(nil),             // 11: google.protobuf.Any
+	(*descriptorpb.UninterpretedOption_NamePart)(nil), // 12: google.protobuf.UninterpretedOption.NamePart
+	(*structpb.Value)(nil),                            // 13: google.protobuf.Value
 }
 var file_samplev1_sample_proto_depIdxs = []int32{
 	1,  // 0: codec.sample.v1.Sample.chosen:type_name -> codec.sample.v1.Sample
 	0,  // 1: codec.sample.v1.Sample.color:type_name -> codec.sample.v1.Sample.Color
 	1,  // 2: codec.sample.v1.Sample.child:type_name -> codec.sample.v1.Sample
 	1,  // 3: codec.sample.v1.Sample.children:type_name -> codec.sample.v1.Sample
-	2,  // 4: codec.sample.v1.Sample.labels:type_name -> codec.sample.v1.Sample.LabelsEntry
-	3,  // 5: codec.sample.v1.Sample.by_number:type_name -> codec.sample.v1.Sample.ByNumberEntry
-	4,  // 6: codec.sample.v1.Sample.time:type_name -> google.protobuf.Timestamp
-	5,  // 7: codec.sample.v1.Sample.any:type_name -> google.protobuf.Any
-	6,  // 8: codec.sample.v1.Sample.plain:type_name -> google.protobuf.UninterpretedOption.NamePart
-	1,  // 9: codec.sample.v1.Sample.ByNumberEntry.value:type_name -> codec.sample.v1.Sample
-	10, // [10:10] is the sub-list for method output_type
-	10, // [10:10] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	3,  // 4: codec.sample.v1.Sample.labels:type_name -> codec.sample.v1.Sample.LabelsEntry
+	4,  // 5: codec.sample.v1.Sample.by_number:type_name -> codec.sample.v1.Sample.ByNumberEntry
+	10, // 6: codec.sample.v1.Sample.time:type_name -> google.protobuf.Timestamp
+	11, // 7: codec.sample.v1.Sample.any:type_name -> google.protobuf.Any
+	12, // 8: codec.sample.v1.Sample.plain:type_name -> google.protobuf.UninterpretedOption.NamePart
+	0,  // 9: codec.sample.v1.Shapes.one_color:type_name -> codec.sample.v1.Sample.Color
+	2,  // 10: codec.sample.v1.Shapes.one_shapes:type_name -> codec.sample.v1.Shapes
+	0,  // 11: codec.sample.v1.Shapes.maybe_color:type_name -> codec.sample.v1.Sample.Color
+	2,  // 12: codec.sample.v1.Shapes.maybe_shapes:type_name -> codec.sample.v1.Shapes
+	0,  // 13: codec.sample.v1.Shapes.many_color:type_name -> codec.sample.v1.Sample.Color
+	2,  // 14: codec.sample.v1.Shapes.many_shapes:type_name -> codec.sample.v1.Shapes
+	2,  // 15: codec.sample.v1.Shapes.chosen_shapes:type_name -> codec.sample.v1.Shapes
+	5,  // 16: codec.sample.v1.Shapes.string_to_bytes:type_name -> codec.sample.v1.Shapes.StringToBytesEntry
+	6,  // 17: codec.sample.v1.Shapes.bool_to_double:type_name -> codec.sample.v1.Shapes.BoolToDoubleEntry
+	7,  // 18: codec.sample.v1.Shapes.sint64_to_color:type_name -> codec.sample.v1.Shapes.Sint64ToColorEntry
+	8,  // 19: codec.sample.v1.Shapes.fixed32_to_string:type_name -> codec.sample.v1.Shapes.Fixed32ToStringEntry
+	9,  // 20: codec.sample.v1.Shapes.string_to_shapes:type_name -> codec.sample.v1.Shapes.StringToShapesEntry
+	13, // 21: codec.sample.v1.Shapes.value:type_name -> google.protobuf.Value
+	1,  // 22: codec.sample.v1.Shapes.sample:type_name -> codec.sample.v1.Sample
+	1,  // 23: codec.sample.v1.Sample.ByNumberEntry.value:type_name -> codec.sample.v1.Sample
+	0,  // 24: codec.sample.v1.Shapes.Sint64ToColorEntry.value:type_name -> codec.sample.v1.Sample.Color
+	2,  // 25: codec.sample.v1.Shapes.StringToShapesEntry.value:type_name -> codec.sample.v1.Shapes
+	26, // [26:26] is the sub-list for method output_type
+	26, // [26:26] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_samplev1_sample_proto_init() }
@@ -483,13 +1246,21 @@ func file_samplev1_sample_proto_init() {
 		(*Sample_Amount)(nil),
 		(*Sample_Yes)(nil),
 	}
+	file_samplev1_sample_proto_msgTypes[1].OneofWrappers = []any{
+		(*Shapes_ChosenBool)(nil),
+		(*Shapes_ChosenSint32)(nil),
+		(*Shapes_ChosenDouble)(nil),
+		(*Shapes_ChosenString)(nil),
+		(*Shapes_ChosenBytes)(nil),
+		(*Shapes_ChosenShapes)(nil),
+	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_samplev1_sample_proto_rawDesc), len(file_samplev1_sample_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   3,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -5,16 +5,16 @@ package samplev1
 
 import (
 	binary "encoding/binary"
-	fmt "fmt"
 	protohelpers "github.com/planetscale/vtprotobuf/protohelpers"
 	anypb1 "github.com/planetscale/vtprotobuf/types/known/anypb"
+	structpb1 "github.com/planetscale/vtprotobuf/types/known/structpb"
 	timestamppb1 "github.com/planetscale/vtprotobuf/types/known/timestamppb"
 	proto "google.golang.org/protobuf/proto"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	descriptorpb "google.golang.org/protobuf/types/descriptorpb"
 	anypb "google.golang.org/protobuf/types/known/anypb"
+	structpb "google.golang.org/protobuf/types/known/structpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
-	io "io"
 	math "math"
 )
 
@@ -152,6 +152,300 @@ func (m *Sample_Yes) CloneVT() isSample_Second {
 	}
 	r := new(Sample_Yes)
 	r.Yes = m.Yes
+	return r
+}
+
+func (m *Shapes) CloneVT() *Shapes {
+	if m == nil {
+		return (*Shapes)(nil)
+	}
+	r := new(Shapes)
+	r.OneBool = m.OneBool
+	r.OneInt32 = m.OneInt32
+	r.OneSint32 = m.OneSint32
+	r.OneUint32 = m.OneUint32
+	r.OneInt64 = m.OneInt64
+	r.OneSint64 = m.OneSint64
+	r.OneUint64 = m.OneUint64
+	r.OneFixed32 = m.OneFixed32
+	r.OneSfixed32 = m.OneSfixed32
+	r.OneFloat = m.OneFloat
+	r.OneFixed64 = m.OneFixed64
+	r.OneSfixed64 = m.OneSfixed64
+	r.OneDouble = m.OneDouble
+	r.OneString = m.OneString
+	r.OneColor = m.OneColor
+	r.OneShapes = m.OneShapes.CloneVT()
+	r.MaybeShapes = m.MaybeShapes.CloneVT()
+	r.Value = (*structpb.Value)((*structpb1.Value)(m.Value).CloneVT())
+	r.Sample = m.Sample.CloneVT()
+	if rhs := m.OneBytes; rhs != nil {
+		tmpBytes := make([]byte, len(rhs))
+		copy(tmpBytes, rhs)
+		r.OneBytes = tmpBytes
+	}
+	if rhs := m.MaybeBool; rhs != nil {
+		tmpVal := *rhs
+		r.MaybeBool = &tmpVal
+	}
+	if rhs := m.MaybeInt32; rhs != nil {
+		tmpVal := *rhs
+		r.MaybeInt32 = &tmpVal
+	}
+	if rhs := m.MaybeSint32; rhs != nil {
+		tmpVal := *rhs
+		r.MaybeSint32 = &tmpVal
+	}
+	if rhs := m.MaybeUint32; rhs != nil {
+		tmpVal := *rhs
+		r.MaybeUint32 = &tmpVal
+	}
+	if rhs := m.MaybeInt64; rhs != nil {
+		tmpVal := *rhs
+		r.MaybeInt64 = &tmpVal
+	}
+	if rhs := m.MaybeSint64; rhs != nil {
+		tmpVal := *rhs
+		r.MaybeSint64 = &tmpVal
+	}
+	if rhs := m.MaybeUint64; rhs != nil {
+		tmpVal := *rhs
+		r.MaybeUint64 = &tmpVal
+	}
+	if rhs := m.MaybeFixed32; rhs != nil {
+		tmpVal := *rhs
+		r.MaybeFixed32 = &tmpVal
+	}
+	if rhs := m.MaybeSfixed32; rhs != nil {
+		tmpVal := *rhs
+		r.MaybeSfixed32 = &tmpVal
+	}
+	if rhs := m.MaybeFloat; rhs != nil {
+		tmpVal := *rhs
+		r.MaybeFloat = &tmpVal
+	}
+	if rhs := m.MaybeFixed64; rhs != nil {
+		tmpVal := *rhs
+		r.MaybeFixed64 = &tmpVal
+	}
+	if rhs := m.MaybeSfixed64; rhs != nil {
+		tmpVal := *rhs
+		r.MaybeSfixed64 = &tmpVal
+	}
+	if rhs := m.MaybeDouble; rhs != nil {
+		tmpVal := *rhs
+		r.MaybeDouble = &tmpVal
+	}
+	if rhs := m.MaybeString; rhs != nil {
+		tmpVal := *rhs
+		r.MaybeString = &tmpVal
+	}
+	if rhs := m.MaybeBytes; rhs != nil {
+		tmpBytes := make([]byte, len(rhs))
+		copy(tmpBytes, rhs)
+		r.MaybeBytes = tmpBytes
+	}
+	if rhs := m.MaybeColor; rhs != nil {
+		tmpVal := *rhs
+		r.MaybeColor = &tmpVal
+	}
+	if rhs := m.ManyBool; rhs != nil {
+		tmpContainer := make([]bool, len(rhs))
+		copy(tmpContainer, rhs)
+		r.ManyBool = tmpContainer
+	}
+	if rhs := m.ManyInt32; rhs != nil {
+		tmpContainer := make([]int32, len(rhs))
+		copy(tmpContainer, rhs)
+		r.ManyInt32 = tmpContainer
+	}
+	if rhs := m.ManySint32; rhs != nil {
+		tmpContainer := make([]int32, len(rhs))
+		copy(tmpContainer, rhs)
+		r.ManySint32 = tmpContainer
+	}
+	if rhs := m.ManyUint32; rhs != nil {
+		tmpContainer := make([]uint32, len(rhs))
+		copy(tmpContainer, rhs)
+		r.ManyUint32 = tmpContainer
+	}
+	if rhs := m.ManyInt64; rhs != nil {
+		tmpContainer := make([]int64, len(rhs))
+		copy(tmpContainer, rhs)
+		r.ManyInt64 = tmpContainer
+	}
+	if rhs := m.ManySint64; rhs != nil {
+		tmpContainer := make([]int64, len(rhs))
+		copy(tmpContainer, rhs)
+		r.ManySint64 = tmpContainer
+	}
+	if rhs := m.ManyUint64; rhs != nil {
+		tmpContainer := make([]uint64, len(rhs))
+		copy(tmpContainer, rhs)
+		r.ManyUint64 = tmpContainer
+	}
+	if rhs := m.ManyFixed32; rhs != nil {
+		tmpContainer := make([]uint32, len(rhs))
+		copy(tmpContainer, rhs)
+		r.ManyFixed32 = tmpContainer
+	}
+	if rhs := m.ManySfixed32; rhs != nil {
+		tmpContainer := make([]int32, len(rhs))
+		copy(tmpContainer, rhs)
+		r.ManySfixed32 = tmpContainer
+	}
+	if rhs := m.ManyFloat; rhs != nil {
+		tmpContainer := make([]float32, len(rhs))
+		copy(tmpContainer, rhs)
+		r.ManyFloat = tmpContainer
+	}
+	if rhs := m.ManyFixed64; rhs != nil {
+		tmpContainer := make([]uint64, len(rhs))
+		copy(tmpContainer, rhs)
+		r.ManyFixed64 = tmpContainer
+	}
+	if rhs := m.ManySfixed64; rhs != nil {
+		tmpContainer := make([]int64, len(rhs))
+		copy(tmpContainer, rhs)
+		r.ManySfixed64 = tmpContainer
+	}
+	if rhs := m.ManyDouble; rhs != nil {
+		tmpContainer := make([]float64, len(rhs))
+		copy(tmpContainer, rhs)
+		r.ManyDouble = tmpContainer
+	}
+	if rhs := m.ManyString; rhs != nil {
+		tmpContainer := make([]string, len(rhs))
+		copy(tmpContainer, rhs)
+		r.ManyString = tmpContainer
+	}
+	if rhs := m.ManyBytes; rhs != nil {
+		tmpContainer := make([][]byte, len(rhs))
+		for k, v := range rhs {
+			tmpBytes := make([]byte, len(v))
+			copy(tmpBytes, v)
+			tmpContainer[k] = tmpBytes
+		}
+		r.ManyBytes = tmpContainer
+	}
+	if rhs := m.ManyColor; rhs != nil {
+		tmpContainer := make([]Sample_Color, len(rhs))
+		copy(tmpContainer, rhs)
+		r.ManyColor = tmpContainer
+	}
+	if rhs := m.ManyShapes; rhs != nil {
+		tmpContainer := make([]*Shapes, len(rhs))
+		for k, v := range rhs {
+			tmpContainer[k] = v.CloneVT()
+		}
+		r.ManyShapes = tmpContainer
+	}
+	if m.Choice != nil {
+		r.Choice = m.Choice.(interface{ CloneVT() isShapes_Choice }).CloneVT()
+	}
+	if rhs := m.StringToBytes; rhs != nil {
+		tmpContainer := make(map[string][]byte, len(rhs))
+		for k, v := range rhs {
+			tmpBytes := make([]byte, len(v))
+			copy(tmpBytes, v)
+			tmpContainer[k] = tmpBytes
+		}
+		r.StringToBytes = tmpContainer
+	}
+	if rhs := m.BoolToDouble; rhs != nil {
+		tmpContainer := make(map[bool]float64, len(rhs))
+		for k, v := range rhs {
+			tmpContainer[k] = v
+		}
+		r.BoolToDouble = tmpContainer
+	}
+	if rhs := m.Sint64ToColor; rhs != nil {
+		tmpContainer := make(map[int64]Sample_Color, len(rhs))
+		for k, v := range rhs {
+			tmpContainer[k] = v
+		}
+		r.Sint64ToColor = tmpContainer
+	}
+	if rhs := m.Fixed32ToString; rhs != nil {
+		tmpContainer := make(map[uint32]string, len(rhs))
+		for k, v := range rhs {
+			tmpContainer[k] = v
+		}
+		r.Fixed32ToString = tmpContainer
+	}
+	if rhs := m.StringToShapes; rhs != nil {
+		tmpContainer := make(map[string]*Shapes, len(rhs))
+		for k, v := range rhs {
+			tmpContainer[k] = v.CloneVT()
+		}
+		r.StringToShapes = tmpContainer
+	}
+	if len(m.unknownFields) > 0 {
+		r.unknownFields = make([]byte, len(m.unknownFields))
+		copy(r.unknownFields, m.unknownFields)
+	}
+	return r
+}
+
+func (m *Shapes) CloneMessageVT() proto.Message {
+	return m.CloneVT()
+}
+
+func (m *Shapes_ChosenBool) CloneVT() isShapes_Choice {
+	if m == nil {
+		return (*Shapes_ChosenBool)(nil)
+	}
+	r := new(Shapes_ChosenBool)
+	r.ChosenBool = m.ChosenBool
+	return r
+}
+
+func (m *Shapes_ChosenSint32) CloneVT() isShapes_Choice {
+	if m == nil {
+		return (*Shapes_ChosenSint32)(nil)
+	}
+	r := new(Shapes_ChosenSint32)
+	r.ChosenSint32 = m.ChosenSint32
+	return r
+}
+
+func (m *Shapes_ChosenDouble) CloneVT() isShapes_Choice {
+	if m == nil {
+		return (*Shapes_ChosenDouble)(nil)
+	}
+	r := new(Shapes_ChosenDouble)
+	r.ChosenDouble = m.ChosenDouble
+	return r
+}
+
+func (m *Shapes_ChosenString) CloneVT() isShapes_Choice {
+	if m == nil {
+		return (*Shapes_ChosenString)(nil)
+	}
+	r := new(Shapes_ChosenString)
+	r.ChosenString = m.ChosenString
+	return r
+}
+
+func (m *Shapes_ChosenBytes) CloneVT() isShapes_Choice {
+	if m == nil {
+		return (*Shapes_ChosenBytes)(nil)
+	}
+	r := new(Shapes_ChosenBytes)
+	if rhs := m.ChosenBytes; rhs != nil {
+		tmpBytes := make([]byte, len(rhs))
+		copy(tmpBytes, rhs)
+		r.ChosenBytes = tmpBytes
+	}
+	return r
+}
+
+func (m *Shapes_ChosenShapes) CloneVT() isShapes_Choice {
+	if m == nil {
+		return (*Shapes_ChosenShapes)(nil)
+	}
+	r := new(Shapes_ChosenShapes)
+	r.ChosenShapes = m.ChosenShapes.CloneVT()
 	return r
 }
 
@@ -398,6 +692,479 @@ func (this *Sample_Chosen) EqualVT(thatIface isSample_First) bool {
 		}
 		if q == nil {
 			q = &Sample{}
+		}
+		if !p.EqualVT(q) {
+			return false
+		}
+	}
+	return true
+}
+
+func (this *Shapes) EqualVT(that *Shapes) bool {
+	if this == that {
+		return true
+	} else if this == nil || that == nil {
+		return false
+	}
+	if this.Choice == nil && that.Choice != nil {
+		return false
+	} else if this.Choice != nil {
+		if that.Choice == nil {
+			return false
+		}
+		if !this.Choice.(interface{ EqualVT(isShapes_Choice) bool }).EqualVT(that.Choice) {
+			return false
+		}
+	}
+	if this.OneBool != that.OneBool {
+		return false
+	}
+	if this.OneInt32 != that.OneInt32 {
+		return false
+	}
+	if this.OneSint32 != that.OneSint32 {
+		return false
+	}
+	if this.OneUint32 != that.OneUint32 {
+		return false
+	}
+	if this.OneInt64 != that.OneInt64 {
+		return false
+	}
+	if this.OneSint64 != that.OneSint64 {
+		return false
+	}
+	if this.OneUint64 != that.OneUint64 {
+		return false
+	}
+	if this.OneFixed32 != that.OneFixed32 {
+		return false
+	}
+	if this.OneSfixed32 != that.OneSfixed32 {
+		return false
+	}
+	if this.OneFloat != that.OneFloat {
+		return false
+	}
+	if this.OneFixed64 != that.OneFixed64 {
+		return false
+	}
+	if this.OneSfixed64 != that.OneSfixed64 {
+		return false
+	}
+	if this.OneDouble != that.OneDouble {
+		return false
+	}
+	if this.OneString != that.OneString {
+		return false
+	}
+	if string(this.OneBytes) != string(that.OneBytes) {
+		return false
+	}
+	if this.OneColor != that.OneColor {
+		return false
+	}
+	if !this.OneShapes.EqualVT(that.OneShapes) {
+		return false
+	}
+	if p, q := this.MaybeBool, that.MaybeBool; (p == nil && q != nil) || (p != nil && (q == nil || *p != *q)) {
+		return false
+	}
+	if p, q := this.MaybeInt32, that.MaybeInt32; (p == nil && q != nil) || (p != nil && (q == nil || *p != *q)) {
+		return false
+	}
+	if p, q := this.MaybeSint32, that.MaybeSint32; (p == nil && q != nil) || (p != nil && (q == nil || *p != *q)) {
+		return false
+	}
+	if p, q := this.MaybeUint32, that.MaybeUint32; (p == nil && q != nil) || (p != nil && (q == nil || *p != *q)) {
+		return false
+	}
+	if p, q := this.MaybeInt64, that.MaybeInt64; (p == nil && q != nil) || (p != nil && (q == nil || *p != *q)) {
+		return false
+	}
+	if p, q := this.MaybeSint64, that.MaybeSint64; (p == nil && q != nil) || (p != nil && (q == nil || *p != *q)) {
+		return false
+	}
+	if p, q := this.MaybeUint64, that.MaybeUint64; (p == nil && q != nil) || (p != nil && (q == nil || *p != *q)) {
+		return false
+	}
+	if p, q := this.MaybeFixed32, that.MaybeFixed32; (p == nil && q != nil) || (p != nil && (q == nil || *p != *q)) {
+		return false
+	}
+	if p, q := this.MaybeSfixed32, that.MaybeSfixed32; (p == nil && q != nil) || (p != nil && (q == nil || *p != *q)) {
+		return false
+	}
+	if p, q := this.MaybeFloat, that.MaybeFloat; (p == nil && q != nil) || (p != nil && (q == nil || *p != *q)) {
+		return false
+	}
+	if p, q := this.MaybeFixed64, that.MaybeFixed64; (p == nil && q != nil) || (p != nil && (q == nil || *p != *q)) {
+		return false
+	}
+	if p, q := this.MaybeSfixed64, that.MaybeSfixed64; (p == nil && q != nil) || (p != nil && (q == nil || *p != *q)) {
+		return false
+	}
+	if p, q := this.MaybeDouble, that.MaybeDouble; (p == nil && q != nil) || (p != nil && (q == nil || *p != *q)) {
+		return false
+	}
+	if p, q := this.MaybeString, that.MaybeString; (p == nil && q != nil) || (p != nil && (q == nil || *p != *q)) {
+		return false
+	}
+	if p, q := this.MaybeBytes, that.MaybeBytes; (p == nil && q != nil) || (p != nil && q == nil) || string(p) != string(q) {
+		return false
+	}
+	if p, q := this.MaybeColor, that.MaybeColor; (p == nil && q != nil) || (p != nil && (q == nil || *p != *q)) {
+		return false
+	}
+	if !this.MaybeShapes.EqualVT(that.MaybeShapes) {
+		return false
+	}
+	if len(this.ManyBool) != len(that.ManyBool) {
+		return false
+	}
+	for i, vx := range this.ManyBool {
+		vy := that.ManyBool[i]
+		if vx != vy {
+			return false
+		}
+	}
+	if len(this.ManyInt32) != len(that.ManyInt32) {
+		return false
+	}
+	for i, vx := range this.ManyInt32 {
+		vy := that.ManyInt32[i]
+		if vx != vy {
+			return false
+		}
+	}
+	if len(this.ManySint32) != len(that.ManySint32) {
+		return false
+	}
+	for i, vx := range this.ManySint32 {
+		vy := that.ManySint32[i]
+		if vx != vy {
+			return false
+		}
+	}
+	if len(this.ManyUint32) != len(that.ManyUint32) {
+		return false
+	}
+	for i, vx := range this.ManyUint32 {
+		vy := that.ManyUint32[i]
+		if vx != vy {
+			return false
+		}
+	}
+	if len(this.ManyInt64) != len(that.ManyInt64) {
+		return false
+	}
+	for i, vx := range this.ManyInt64 {
+		vy := that.ManyInt64[i]
+		if vx != vy {
+			return false
+		}
+	}
+	if len(this.ManySint64) != len(that.ManySint64) {
+		return false
+	}
+	for i, vx := range this.ManySint64 {
+		vy := that.ManySint64[i]
+		if vx != vy {
+			return false
+		}
+	}
+	if len(this.ManyUint64) != len(that.ManyUint64) {
+		return false
+	}
+	for i, vx := range this.ManyUint64 {
+		vy := that.ManyUint64[i]
+		if vx != vy {
+			return false
+		}
+	}
+	if len(this.ManyFixed32) != len(that.ManyFixed32) {
+		return false
+	}
+	for i, vx := range this.ManyFixed32 {
+		vy := that.ManyFixed32[i]
+		if vx != vy {
+			return false
+		}
+	}
+	if len(this.ManySfixed32) != len(that.ManySfixed32) {
+		return false
+	}
+	for i, vx := range this.ManySfixed32 {
+		vy := that.ManySfixed32[i]
+		if vx != vy {
+			return false
+		}
+	}
+	if len(this.ManyFloat) != len(that.ManyFloat) {
+		return false
+	}
+	for i, vx := range this.ManyFloat {
+		vy := that.ManyFloat[i]
+		if vx != vy {
+			return false
+		}
+	}
+	if len(this.ManyFixed64) != len(that.ManyFixed64) {
+		return false
+	}
+	for i, vx := range this.ManyFixed64 {
+		vy := that.ManyFixed64[i]
+		if vx != vy {
+			return false
+		}
+	}
+	if len(this.ManySfixed64) != len(that.ManySfixed64) {
+		return false
+	}
+	for i, vx := range this.ManySfixed64 {
+		vy := that.ManySfixed64[i]
+		if vx != vy {
+			return false
+		}
+	}
+	if len(this.ManyDouble) != len(that.ManyDouble) {
+		return false
+	}
+	for i, vx := range this.ManyDouble {
+		vy := that.ManyDouble[i]
+		if vx != vy {
+			return false
+		}
+	}
+	if len(this.ManyString) != len(that.ManyString) {
+		return false
+	}
+	for i, vx := range this.ManyString {
+		vy := that.ManyString[i]
+		if vx != vy {
+			return false
+		}
+	}
+	if len(this.ManyBytes) != len(that.ManyBytes) {
+		return false
+	}
+	for i, vx := range this.ManyBytes {
+		vy := that.ManyBytes[i]
+		if string(vx) != string(vy) {
+			return false
+		}
+	}
+	if len(this.ManyColor) != len(that.ManyColor) {
+		return false
+	}
+	for i, vx := range this.ManyColor {
+		vy := that.ManyColor[i]
+		if vx != vy {
+			return false
+		}
+	}
+	if len(this.ManyShapes) != len(that.ManyShapes) {
+		return false
+	}
+	for i, vx := range this.ManyShapes {
+		vy := that.ManyShapes[i]
+		if p, q := vx, vy; p != q {
+			if p == nil {
+				p = &Shapes{}
+			}
+			if q == nil {
+				q = &Shapes{}
+			}
+			if !p.EqualVT(q) {
+				return false
+			}
+		}
+	}
+	if len(this.StringToBytes) != len(that.StringToBytes) {
+		return false
+	}
+	for i, vx := range this.StringToBytes {
+		vy, ok := that.StringToBytes[i]
+		if !ok {
+			return false
+		}
+		if string(vx) != string(vy) {
+			return false
+		}
+	}
+	if len(this.BoolToDouble) != len(that.BoolToDouble) {
+		return false
+	}
+	for i, vx := range this.BoolToDouble {
+		vy, ok := that.BoolToDouble[i]
+		if !ok {
+			return false
+		}
+		if vx != vy {
+			return false
+		}
+	}
+	if len(this.Sint64ToColor) != len(that.Sint64ToColor) {
+		return false
+	}
+	for i, vx := range this.Sint64ToColor {
+		vy, ok := that.Sint64ToColor[i]
+		if !ok {
+			return false
+		}
+		if vx != vy {
+			return false
+		}
+	}
+	if len(this.Fixed32ToString) != len(that.Fixed32ToString) {
+		return false
+	}
+	for i, vx := range this.Fixed32ToString {
+		vy, ok := that.Fixed32ToString[i]
+		if !ok {
+			return false
+		}
+		if vx != vy {
+			return false
+		}
+	}
+	if len(this.StringToShapes) != len(that.StringToShapes) {
+		return false
+	}
+	for i, vx := range this.StringToShapes {
+		vy, ok := that.StringToShapes[i]
+		if !ok {
+			return false
+		}
+		if p, q := vx, vy; p != q {
+			if p == nil {
+				p = &Shapes{}
+			}
+			if q == nil {
+				q = &Shapes{}
+			}
+			if !p.EqualVT(q) {
+				return false
+			}
+		}
+	}
+	if !(*structpb1.Value)(this.Value).EqualVT((*structpb1.Value)(that.Value)) {
+		return false
+	}
+	if !this.Sample.EqualVT(that.Sample) {
+		return false
+	}
+	return string(this.unknownFields) == string(that.unknownFields)
+}
+
+func (this *Shapes) EqualMessageVT(thatMsg proto.Message) bool {
+	that, ok := thatMsg.(*Shapes)
+	if !ok {
+		return false
+	}
+	return this.EqualVT(that)
+}
+func (this *Shapes_ChosenBool) EqualVT(thatIface isShapes_Choice) bool {
+	that, ok := thatIface.(*Shapes_ChosenBool)
+	if !ok {
+		return false
+	}
+	if this == that {
+		return true
+	}
+	if this == nil && that != nil || this != nil && that == nil {
+		return false
+	}
+	if this.ChosenBool != that.ChosenBool {
+		return false
+	}
+	return true
+}
+
+func (this *Shapes_ChosenSint32) EqualVT(thatIface isShapes_Choice) bool {
+	that, ok := thatIface.(*Shapes_ChosenSint32)
+	if !ok {
+		return false
+	}
+	if this == that {
+		return true
+	}
+	if this == nil && that != nil || this != nil && that == nil {
+		return false
+	}
+	if this.ChosenSint32 != that.ChosenSint32 {
+		return false
+	}
+	return true
+}
+
+func (this *Shapes_ChosenDouble) EqualVT(thatIface isShapes_Choice) bool {
+	that, ok := thatIface.(*Shapes_ChosenDouble)
+	if !ok {
+		return false
+	}
+	if this == that {
+		return true
+	}
+	if this == nil && that != nil || this != nil && that == nil {
+		return false
+	}
+	if this.ChosenDouble != that.ChosenDouble {
+		return false
+	}
+	return true
+}
+
+func (this *Shapes_ChosenString) EqualVT(thatIface isShapes_Choice) bool {
+	that, ok := thatIface.(*Shapes_ChosenString)
+	if !ok {
+		return false
+	}
+	if this == that {
+		return true
+	}
+	if this == nil && that != nil || this != nil && that == nil {
+		return false
+	}
+	if this.ChosenString != that.ChosenString {
+		return false
+	}
+	return true
+}
+
+func (this *Shapes_ChosenBytes) EqualVT(thatIface isShapes_Choice) bool {
+	that, ok := thatIface.(*Shapes_ChosenBytes)
+	if !ok {
+		return false
+	}
+	if this == that {
+		return true
+	}
+	if this == nil && that != nil || this != nil && that == nil {
+		return false
+	}
+	if string(this.ChosenBytes) != string(that.ChosenBytes) {
+		return false
+	}
+	return true
+}
+
+func (this *Shapes_ChosenShapes) EqualVT(thatIface isShapes_Choice) bool {
+	that, ok := thatIface.(*Shapes_ChosenShapes)
+	if !ok {
+		return false
+	}
+	if this == that {
+		return true
+	}
+	if this == nil && that != nil || this != nil && that == nil {
+		return false
+	}
+	if p, q := this.ChosenShapes, that.ChosenShapes; p != q {
+		if p == nil {
+			p = &Shapes{}
+		}
+		if q == nil {
+			q = &Shapes{}
 		}
 		if !p.EqualVT(q) {
 			return false
@@ -779,6 +1546,810 @@ func (m *Sample_Chosen) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	}
 	return len(dAtA) - i, nil
 }
+func (m *Shapes) MarshalVT() (dAtA []byte, err error) {
+	if m == nil {
+		return nil, nil
+	}
+	size := m.SizeVT()
+	dAtA = make([]byte, size)
+	n, err := m.MarshalToSizedBufferVT(dAtA[:size])
+	if err != nil {
+		return nil, err
+	}
+	return dAtA[:n], nil
+}
+
+func (m *Shapes) MarshalToVT(dAtA []byte) (int, error) {
+	size := m.SizeVT()
+	return m.MarshalToSizedBufferVT(dAtA[:size])
+}
+
+func (m *Shapes) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+	if m == nil {
+		return 0, nil
+	}
+	i := len(dAtA)
+	_ = i
+	var l int
+	_ = l
+	if m.unknownFields != nil {
+		i -= len(m.unknownFields)
+		copy(dAtA[i:], m.unknownFields)
+	}
+	if vtmsg, ok := m.Choice.(interface {
+		MarshalToSizedBufferVT([]byte) (int, error)
+	}); ok {
+		size, err := vtmsg.MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+	}
+	if m.Sample != nil {
+		size, err := m.Sample.MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		i--
+		dAtA[i] = 0x4
+		i--
+		dAtA[i] = 0x82
+	}
+	if m.Value != nil {
+		size, err := (*structpb1.Value)(m.Value).MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		i--
+		dAtA[i] = 0x3
+		i--
+		dAtA[i] = 0xfa
+	}
+	if len(m.StringToShapes) > 0 {
+		for k := range m.StringToShapes {
+			v := m.StringToShapes[k]
+			baseI := i
+			size, err := v.MarshalToSizedBufferVT(dAtA[:i])
+			if err != nil {
+				return 0, err
+			}
+			i -= size
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+			i--
+			dAtA[i] = 0x12
+			i -= len(k)
+			copy(dAtA[i:], k)
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(len(k)))
+			i--
+			dAtA[i] = 0xa
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(baseI-i))
+			i--
+			dAtA[i] = 0x3
+			i--
+			dAtA[i] = 0xf2
+		}
+	}
+	if len(m.Fixed32ToString) > 0 {
+		for k := range m.Fixed32ToString {
+			v := m.Fixed32ToString[k]
+			baseI := i
+			i -= len(v)
+			copy(dAtA[i:], v)
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(len(v)))
+			i--
+			dAtA[i] = 0x12
+			i -= 4
+			binary.LittleEndian.PutUint32(dAtA[i:], uint32(k))
+			i--
+			dAtA[i] = 0xd
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(baseI-i))
+			i--
+			dAtA[i] = 0x3
+			i--
+			dAtA[i] = 0xea
+		}
+	}
+	if len(m.Sint64ToColor) > 0 {
+		for k := range m.Sint64ToColor {
+			v := m.Sint64ToColor[k]
+			baseI := i
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(v))
+			i--
+			dAtA[i] = 0x10
+			i = protohelpers.EncodeVarint(dAtA, i, uint64((uint64(k)<<1)^uint64((k>>63))))
+			i--
+			dAtA[i] = 0x8
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(baseI-i))
+			i--
+			dAtA[i] = 0x3
+			i--
+			dAtA[i] = 0xe2
+		}
+	}
+	if len(m.BoolToDouble) > 0 {
+		for k := range m.BoolToDouble {
+			v := m.BoolToDouble[k]
+			baseI := i
+			i -= 8
+			binary.LittleEndian.PutUint64(dAtA[i:], uint64(math.Float64bits(float64(v))))
+			i--
+			dAtA[i] = 0x11
+			i--
+			if k {
+				dAtA[i] = 1
+			} else {
+				dAtA[i] = 0
+			}
+			i--
+			dAtA[i] = 0x8
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(baseI-i))
+			i--
+			dAtA[i] = 0x3
+			i--
+			dAtA[i] = 0xda
+		}
+	}
+	if len(m.StringToBytes) > 0 {
+		for k := range m.StringToBytes {
+			v := m.StringToBytes[k]
+			baseI := i
+			i -= len(v)
+			copy(dAtA[i:], v)
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(len(v)))
+			i--
+			dAtA[i] = 0x12
+			i -= len(k)
+			copy(dAtA[i:], k)
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(len(k)))
+			i--
+			dAtA[i] = 0xa
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(baseI-i))
+			i--
+			dAtA[i] = 0x3
+			i--
+			dAtA[i] = 0xd2
+		}
+	}
+	if len(m.ManyShapes) > 0 {
+		for iNdEx := len(m.ManyShapes) - 1; iNdEx >= 0; iNdEx-- {
+			size, err := m.ManyShapes[iNdEx].MarshalToSizedBufferVT(dAtA[:i])
+			if err != nil {
+				return 0, err
+			}
+			i -= size
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+			i--
+			dAtA[i] = 0x3
+			i--
+			dAtA[i] = 0x9a
+		}
+	}
+	if len(m.ManyColor) > 0 {
+		var pksize2 int
+		for _, num := range m.ManyColor {
+			pksize2 += protohelpers.SizeOfVarint(uint64(num))
+		}
+		i -= pksize2
+		j1 := i
+		for _, num1 := range m.ManyColor {
+			num := uint64(num1)
+			for num >= 1<<7 {
+				dAtA[j1] = uint8(uint64(num)&0x7f | 0x80)
+				num >>= 7
+				j1++
+			}
+			dAtA[j1] = uint8(num)
+			j1++
+		}
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(pksize2))
+		i--
+		dAtA[i] = 0x3
+		i--
+		dAtA[i] = 0x92
+	}
+	if len(m.ManyBytes) > 0 {
+		for iNdEx := len(m.ManyBytes) - 1; iNdEx >= 0; iNdEx-- {
+			i -= len(m.ManyBytes[iNdEx])
+			copy(dAtA[i:], m.ManyBytes[iNdEx])
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.ManyBytes[iNdEx])))
+			i--
+			dAtA[i] = 0x3
+			i--
+			dAtA[i] = 0x8a
+		}
+	}
+	if len(m.ManyString) > 0 {
+		for iNdEx := len(m.ManyString) - 1; iNdEx >= 0; iNdEx-- {
+			i -= len(m.ManyString[iNdEx])
+			copy(dAtA[i:], m.ManyString[iNdEx])
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.ManyString[iNdEx])))
+			i--
+			dAtA[i] = 0x3
+			i--
+			dAtA[i] = 0x82
+		}
+	}
+	if len(m.ManyDouble) > 0 {
+		for iNdEx := len(m.ManyDouble) - 1; iNdEx >= 0; iNdEx-- {
+			f3 := math.Float64bits(float64(m.ManyDouble[iNdEx]))
+			i -= 8
+			binary.LittleEndian.PutUint64(dAtA[i:], uint64(f3))
+		}
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.ManyDouble)*8))
+		i--
+		dAtA[i] = 0x2
+		i--
+		dAtA[i] = 0xfa
+	}
+	if len(m.ManySfixed64) > 0 {
+		for iNdEx := len(m.ManySfixed64) - 1; iNdEx >= 0; iNdEx-- {
+			i -= 8
+			binary.LittleEndian.PutUint64(dAtA[i:], uint64(m.ManySfixed64[iNdEx]))
+		}
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.ManySfixed64)*8))
+		i--
+		dAtA[i] = 0x2
+		i--
+		dAtA[i] = 0xf2
+	}
+	if len(m.ManyFixed64) > 0 {
+		for iNdEx := len(m.ManyFixed64) - 1; iNdEx >= 0; iNdEx-- {
+			i -= 8
+			binary.LittleEndian.PutUint64(dAtA[i:], uint64(m.ManyFixed64[iNdEx]))
+		}
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.ManyFixed64)*8))
+		i--
+		dAtA[i] = 0x2
+		i--
+		dAtA[i] = 0xea
+	}
+	if len(m.ManyFloat) > 0 {
+		for iNdEx := len(m.ManyFloat) - 1; iNdEx >= 0; iNdEx-- {
+			f4 := math.Float32bits(float32(m.ManyFloat[iNdEx]))
+			i -= 4
+			binary.LittleEndian.PutUint32(dAtA[i:], uint32(f4))
+		}
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.ManyFloat)*4))
+		i--
+		dAtA[i] = 0x2
+		i--
+		dAtA[i] = 0xe2
+	}
+	if len(m.ManySfixed32) > 0 {
+		for iNdEx := len(m.ManySfixed32) - 1; iNdEx >= 0; iNdEx-- {
+			i -= 4
+			binary.LittleEndian.PutUint32(dAtA[i:], uint32(m.ManySfixed32[iNdEx]))
+		}
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.ManySfixed32)*4))
+		i--
+		dAtA[i] = 0x2
+		i--
+		dAtA[i] = 0xda
+	}
+	if len(m.ManyFixed32) > 0 {
+		for iNdEx := len(m.ManyFixed32) - 1; iNdEx >= 0; iNdEx-- {
+			i -= 4
+			binary.LittleEndian.PutUint32(dAtA[i:], uint32(m.ManyFixed32[iNdEx]))
+		}
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.ManyFixed32)*4))
+		i--
+		dAtA[i] = 0x2
+		i--
+		dAtA[i] = 0xd2
+	}
+	if len(m.ManyUint64) > 0 {
+		var pksize6 int
+		for _, num := range m.ManyUint64 {
+			pksize6 += protohelpers.SizeOfVarint(uint64(num))
+		}
+		i -= pksize6
+		j5 := i
+		for _, num := range m.ManyUint64 {
+			for num >= 1<<7 {
+				dAtA[j5] = uint8(uint64(num)&0x7f | 0x80)
+				num >>= 7
+				j5++
+			}
+			dAtA[j5] = uint8(num)
+			j5++
+		}
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(pksize6))
+		i--
+		dAtA[i] = 0x2
+		i--
+		dAtA[i] = 0xca
+	}
+	if len(m.ManySint64) > 0 {
+		var pksize8 int
+		for _, num := range m.ManySint64 {
+			pksize8 += protohelpers.SizeOfZigzag(uint64(num))
+		}
+		i -= pksize8
+		j7 := i
+		for _, num := range m.ManySint64 {
+			x9 := (uint64(num) << 1) ^ uint64((num >> 63))
+			for x9 >= 1<<7 {
+				dAtA[j7] = uint8(uint64(x9)&0x7f | 0x80)
+				j7++
+				x9 >>= 7
+			}
+			dAtA[j7] = uint8(x9)
+			j7++
+		}
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(pksize8))
+		i--
+		dAtA[i] = 0x2
+		i--
+		dAtA[i] = 0xc2
+	}
+	if len(m.ManyInt64) > 0 {
+		var pksize11 int
+		for _, num := range m.ManyInt64 {
+			pksize11 += protohelpers.SizeOfVarint(uint64(num))
+		}
+		i -= pksize11
+		j10 := i
+		for _, num1 := range m.ManyInt64 {
+			num := uint64(num1)
+			for num >= 1<<7 {
+				dAtA[j10] = uint8(uint64(num)&0x7f | 0x80)
+				num >>= 7
+				j10++
+			}
+			dAtA[j10] = uint8(num)
+			j10++
+		}
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(pksize11))
+		i--
+		dAtA[i] = 0x2
+		i--
+		dAtA[i] = 0xba
+	}
+	if len(m.ManyUint32) > 0 {
+		var pksize13 int
+		for _, num := range m.ManyUint32 {
+			pksize13 += protohelpers.SizeOfVarint(uint64(num))
+		}
+		i -= pksize13
+		j12 := i
+		for _, num := range m.ManyUint32 {
+			for num >= 1<<7 {
+				dAtA[j12] = uint8(uint64(num)&0x7f | 0x80)
+				num >>= 7
+				j12++
+			}
+			dAtA[j12] = uint8(num)
+			j12++
+		}
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(pksize13))
+		i--
+		dAtA[i] = 0x2
+		i--
+		dAtA[i] = 0xb2
+	}
+	if len(m.ManySint32) > 0 {
+		var pksize15 int
+		for _, num := range m.ManySint32 {
+			pksize15 += protohelpers.SizeOfZigzag(uint64(num))
+		}
+		i -= pksize15
+		j14 := i
+		for _, num := range m.ManySint32 {
+			x16 := (uint32(num) << 1) ^ uint32((num >> 31))
+			for x16 >= 1<<7 {
+				dAtA[j14] = uint8(uint64(x16)&0x7f | 0x80)
+				j14++
+				x16 >>= 7
+			}
+			dAtA[j14] = uint8(x16)
+			j14++
+		}
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(pksize15))
+		i--
+		dAtA[i] = 0x2
+		i--
+		dAtA[i] = 0xaa
+	}
+	if len(m.ManyInt32) > 0 {
+		var pksize18 int
+		for _, num := range m.ManyInt32 {
+			pksize18 += protohelpers.SizeOfVarint(uint64(num))
+		}
+		i -= pksize18
+		j17 := i
+		for _, num1 := range m.ManyInt32 {
+			num := uint64(num1)
+			for num >= 1<<7 {
+				dAtA[j17] = uint8(uint64(num)&0x7f | 0x80)
+				num >>= 7
+				j17++
+			}
+			dAtA[j17] = uint8(num)
+			j17++
+		}
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(pksize18))
+		i--
+		dAtA[i] = 0x2
+		i--
+		dAtA[i] = 0xa2
+	}
+	if len(m.ManyBool) > 0 {
+		for iNdEx := len(m.ManyBool) - 1; iNdEx >= 0; iNdEx-- {
+			i--
+			if m.ManyBool[iNdEx] {
+				dAtA[i] = 1
+			} else {
+				dAtA[i] = 0
+			}
+		}
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.ManyBool)))
+		i--
+		dAtA[i] = 0x2
+		i--
+		dAtA[i] = 0x9a
+	}
+	if m.MaybeShapes != nil {
+		size, err := m.MaybeShapes.MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		i--
+		dAtA[i] = 0x2
+		i--
+		dAtA[i] = 0x92
+	}
+	if m.MaybeColor != nil {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(*m.MaybeColor))
+		i--
+		dAtA[i] = 0x2
+		i--
+		dAtA[i] = 0x88
+	}
+	if m.MaybeBytes != nil {
+		i -= len(m.MaybeBytes)
+		copy(dAtA[i:], m.MaybeBytes)
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.MaybeBytes)))
+		i--
+		dAtA[i] = 0x2
+		i--
+		dAtA[i] = 0x82
+	}
+	if m.MaybeString != nil {
+		i -= len(*m.MaybeString)
+		copy(dAtA[i:], *m.MaybeString)
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(*m.MaybeString)))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xfa
+	}
+	if m.MaybeDouble != nil {
+		i -= 8
+		binary.LittleEndian.PutUint64(dAtA[i:], uint64(math.Float64bits(float64(*m.MaybeDouble))))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xf1
+	}
+	if m.MaybeSfixed64 != nil {
+		i -= 8
+		binary.LittleEndian.PutUint64(dAtA[i:], uint64(*m.MaybeSfixed64))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xe9
+	}
+	if m.MaybeFixed64 != nil {
+		i -= 8
+		binary.LittleEndian.PutUint64(dAtA[i:], uint64(*m.MaybeFixed64))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xe1
+	}
+	if m.MaybeFloat != nil {
+		i -= 4
+		binary.LittleEndian.PutUint32(dAtA[i:], uint32(math.Float32bits(float32(*m.MaybeFloat))))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xdd
+	}
+	if m.MaybeSfixed32 != nil {
+		i -= 4
+		binary.LittleEndian.PutUint32(dAtA[i:], uint32(*m.MaybeSfixed32))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xd5
+	}
+	if m.MaybeFixed32 != nil {
+		i -= 4
+		binary.LittleEndian.PutUint32(dAtA[i:], uint32(*m.MaybeFixed32))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xcd
+	}
+	if m.MaybeUint64 != nil {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(*m.MaybeUint64))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xc0
+	}
+	if m.MaybeSint64 != nil {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64((uint64(*m.MaybeSint64)<<1)^uint64((*m.MaybeSint64>>63))))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xb8
+	}
+	if m.MaybeInt64 != nil {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(*m.MaybeInt64))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xb0
+	}
+	if m.MaybeUint32 != nil {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(*m.MaybeUint32))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xa8
+	}
+	if m.MaybeSint32 != nil {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64((uint32(*m.MaybeSint32)<<1)^uint32((*m.MaybeSint32>>31))))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xa0
+	}
+	if m.MaybeInt32 != nil {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(*m.MaybeInt32))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0x98
+	}
+	if m.MaybeBool != nil {
+		i--
+		if *m.MaybeBool {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0x90
+	}
+	if m.OneShapes != nil {
+		size, err := m.OneShapes.MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0x8a
+	}
+	if m.OneColor != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.OneColor))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0x80
+	}
+	if len(m.OneBytes) > 0 {
+		i -= len(m.OneBytes)
+		copy(dAtA[i:], m.OneBytes)
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.OneBytes)))
+		i--
+		dAtA[i] = 0x7a
+	}
+	if len(m.OneString) > 0 {
+		i -= len(m.OneString)
+		copy(dAtA[i:], m.OneString)
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.OneString)))
+		i--
+		dAtA[i] = 0x72
+	}
+	if m.OneDouble != 0 {
+		i -= 8
+		binary.LittleEndian.PutUint64(dAtA[i:], uint64(math.Float64bits(float64(m.OneDouble))))
+		i--
+		dAtA[i] = 0x69
+	}
+	if m.OneSfixed64 != 0 {
+		i -= 8
+		binary.LittleEndian.PutUint64(dAtA[i:], uint64(m.OneSfixed64))
+		i--
+		dAtA[i] = 0x61
+	}
+	if m.OneFixed64 != 0 {
+		i -= 8
+		binary.LittleEndian.PutUint64(dAtA[i:], uint64(m.OneFixed64))
+		i--
+		dAtA[i] = 0x59
+	}
+	if m.OneFloat != 0 {
+		i -= 4
+		binary.LittleEndian.PutUint32(dAtA[i:], uint32(math.Float32bits(float32(m.OneFloat))))
+		i--
+		dAtA[i] = 0x55
+	}
+	if m.OneSfixed32 != 0 {
+		i -= 4
+		binary.LittleEndian.PutUint32(dAtA[i:], uint32(m.OneSfixed32))
+		i--
+		dAtA[i] = 0x4d
+	}
+	if m.OneFixed32 != 0 {
+		i -= 4
+		binary.LittleEndian.PutUint32(dAtA[i:], uint32(m.OneFixed32))
+		i--
+		dAtA[i] = 0x45
+	}
+	if m.OneUint64 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.OneUint64))
+		i--
+		dAtA[i] = 0x38
+	}
+	if m.OneSint64 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64((uint64(m.OneSint64)<<1)^uint64((m.OneSint64>>63))))
+		i--
+		dAtA[i] = 0x30
+	}
+	if m.OneInt64 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.OneInt64))
+		i--
+		dAtA[i] = 0x28
+	}
+	if m.OneUint32 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.OneUint32))
+		i--
+		dAtA[i] = 0x20
+	}
+	if m.OneSint32 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64((uint32(m.OneSint32)<<1)^uint32((m.OneSint32>>31))))
+		i--
+		dAtA[i] = 0x18
+	}
+	if m.OneInt32 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.OneInt32))
+		i--
+		dAtA[i] = 0x10
+	}
+	if m.OneBool {
+		i--
+		if m.OneBool {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x8
+	}
+	return len(dAtA) - i, nil
+}
+
+func (m *Shapes_ChosenBool) MarshalToVT(dAtA []byte) (int, error) {
+	size := m.SizeVT()
+	return m.MarshalToSizedBufferVT(dAtA[:size])
+}
+
+func (m *Shapes_ChosenBool) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+	i := len(dAtA)
+	i--
+	if m.ChosenBool {
+		dAtA[i] = 1
+	} else {
+		dAtA[i] = 0
+	}
+	i--
+	dAtA[i] = 0x3
+	i--
+	dAtA[i] = 0xa0
+	return len(dAtA) - i, nil
+}
+func (m *Shapes_ChosenSint32) MarshalToVT(dAtA []byte) (int, error) {
+	size := m.SizeVT()
+	return m.MarshalToSizedBufferVT(dAtA[:size])
+}
+
+func (m *Shapes_ChosenSint32) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+	i := len(dAtA)
+	i = protohelpers.EncodeVarint(dAtA, i, uint64((uint32(m.ChosenSint32)<<1)^uint32((m.ChosenSint32>>31))))
+	i--
+	dAtA[i] = 0x3
+	i--
+	dAtA[i] = 0xa8
+	return len(dAtA) - i, nil
+}
+func (m *Shapes_ChosenDouble) MarshalToVT(dAtA []byte) (int, error) {
+	size := m.SizeVT()
+	return m.MarshalToSizedBufferVT(dAtA[:size])
+}
+
+func (m *Shapes_ChosenDouble) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+	i := len(dAtA)
+	i -= 8
+	binary.LittleEndian.PutUint64(dAtA[i:], uint64(math.Float64bits(float64(m.ChosenDouble))))
+	i--
+	dAtA[i] = 0x3
+	i--
+	dAtA[i] = 0xb1
+	return len(dAtA) - i, nil
+}
+func (m *Shapes_ChosenString) MarshalToVT(dAtA []byte) (int, error) {
+	size := m.SizeVT()
+	return m.MarshalToSizedBufferVT(dAtA[:size])
+}
+
+func (m *Shapes_ChosenString) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+	i := len(dAtA)
+	i -= len(m.ChosenString)
+	copy(dAtA[i:], m.ChosenString)
+	i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.ChosenString)))
+	i--
+	dAtA[i] = 0x3
+	i--
+	dAtA[i] = 0xba
+	return len(dAtA) - i, nil
+}
+func (m *Shapes_ChosenBytes) MarshalToVT(dAtA []byte) (int, error) {
+	size := m.SizeVT()
+	return m.MarshalToSizedBufferVT(dAtA[:size])
+}
+
+func (m *Shapes_ChosenBytes) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+	i := len(dAtA)
+	i -= len(m.ChosenBytes)
+	copy(dAtA[i:], m.ChosenBytes)
+	i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.ChosenBytes)))
+	i--
+	dAtA[i] = 0x3
+	i--
+	dAtA[i] = 0xc2
+	return len(dAtA) - i, nil
+}
+func (m *Shapes_ChosenShapes) MarshalToVT(dAtA []byte) (int, error) {
+	size := m.SizeVT()
+	return m.MarshalToSizedBufferVT(dAtA[:size])
+}
+
+func (m *Shapes_ChosenShapes) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+	i := len(dAtA)
+	if m.ChosenShapes != nil {
+		size, err := m.ChosenShapes.MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		i--
+		dAtA[i] = 0x3
+		i--
+		dAtA[i] = 0xca
+	} else {
+		i = protohelpers.EncodeVarint(dAtA, i, 0)
+		i--
+		dAtA[i] = 0x3
+		i--
+		dAtA[i] = 0xca
+	}
+	return len(dAtA) - i, nil
+}
 func (m *Sample) SizeVT() (n int) {
 	if m == nil {
 		return 0
@@ -944,1074 +2515,327 @@ func (m *Sample_Chosen) SizeVT() (n int) {
 	}
 	return n
 }
-func (m *Sample) UnmarshalVT(dAtA []byte) error {
-	l := len(dAtA)
-	iNdEx := 0
-	for iNdEx < l {
-		preIndex := iNdEx
-		var wire uint64
-		for shift := uint(0); ; shift += 7 {
-			if shift >= 64 {
-				return protohelpers.ErrIntOverflow
-			}
-			if iNdEx >= l {
-				return io.ErrUnexpectedEOF
-			}
-			b := dAtA[iNdEx]
-			iNdEx++
-			wire |= uint64(b&0x7F) << shift
-			if b < 0x80 {
-				break
-			}
+func (m *Shapes) SizeVT() (n int) {
+	if m == nil {
+		return 0
+	}
+	var l int
+	_ = l
+	if m.OneBool {
+		n += 2
+	}
+	if m.OneInt32 != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.OneInt32))
+	}
+	if m.OneSint32 != 0 {
+		n += 1 + protohelpers.SizeOfZigzag(uint64(m.OneSint32))
+	}
+	if m.OneUint32 != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.OneUint32))
+	}
+	if m.OneInt64 != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.OneInt64))
+	}
+	if m.OneSint64 != 0 {
+		n += 1 + protohelpers.SizeOfZigzag(uint64(m.OneSint64))
+	}
+	if m.OneUint64 != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.OneUint64))
+	}
+	if m.OneFixed32 != 0 {
+		n += 5
+	}
+	if m.OneSfixed32 != 0 {
+		n += 5
+	}
+	if m.OneFloat != 0 {
+		n += 5
+	}
+	if m.OneFixed64 != 0 {
+		n += 9
+	}
+	if m.OneSfixed64 != 0 {
+		n += 9
+	}
+	if m.OneDouble != 0 {
+		n += 9
+	}
+	l = len(m.OneString)
+	if l > 0 {
+		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	l = len(m.OneBytes)
+	if l > 0 {
+		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.OneColor != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.OneColor))
+	}
+	if m.OneShapes != nil {
+		l = m.OneShapes.SizeVT()
+		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.MaybeBool != nil {
+		n += 3
+	}
+	if m.MaybeInt32 != nil {
+		n += 2 + protohelpers.SizeOfVarint(uint64(*m.MaybeInt32))
+	}
+	if m.MaybeSint32 != nil {
+		n += 2 + protohelpers.SizeOfZigzag(uint64(*m.MaybeSint32))
+	}
+	if m.MaybeUint32 != nil {
+		n += 2 + protohelpers.SizeOfVarint(uint64(*m.MaybeUint32))
+	}
+	if m.MaybeInt64 != nil {
+		n += 2 + protohelpers.SizeOfVarint(uint64(*m.MaybeInt64))
+	}
+	if m.MaybeSint64 != nil {
+		n += 2 + protohelpers.SizeOfZigzag(uint64(*m.MaybeSint64))
+	}
+	if m.MaybeUint64 != nil {
+		n += 2 + protohelpers.SizeOfVarint(uint64(*m.MaybeUint64))
+	}
+	if m.MaybeFixed32 != nil {
+		n += 6
+	}
+	if m.MaybeSfixed32 != nil {
+		n += 6
+	}
+	if m.MaybeFloat != nil {
+		n += 6
+	}
+	if m.MaybeFixed64 != nil {
+		n += 10
+	}
+	if m.MaybeSfixed64 != nil {
+		n += 10
+	}
+	if m.MaybeDouble != nil {
+		n += 10
+	}
+	if m.MaybeString != nil {
+		l = len(*m.MaybeString)
+		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.MaybeBytes != nil {
+		l = len(m.MaybeBytes)
+		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.MaybeColor != nil {
+		n += 2 + protohelpers.SizeOfVarint(uint64(*m.MaybeColor))
+	}
+	if m.MaybeShapes != nil {
+		l = m.MaybeShapes.SizeVT()
+		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if len(m.ManyBool) > 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(len(m.ManyBool))) + len(m.ManyBool)*1
+	}
+	if len(m.ManyInt32) > 0 {
+		l = 0
+		for _, e := range m.ManyInt32 {
+			l += protohelpers.SizeOfVarint(uint64(e))
 		}
-		fieldNum := int32(wire >> 3)
-		wireType := int(wire & 0x7)
-		if wireType == 4 {
-			return fmt.Errorf("proto: Sample: wiretype end group for non-group")
+		n += 2 + protohelpers.SizeOfVarint(uint64(l)) + l
+	}
+	if len(m.ManySint32) > 0 {
+		l = 0
+		for _, e := range m.ManySint32 {
+			l += protohelpers.SizeOfZigzag(uint64(e))
 		}
-		if fieldNum <= 0 {
-			return fmt.Errorf("proto: Sample: illegal tag %d (wire type %d)", fieldNum, wire)
+		n += 2 + protohelpers.SizeOfVarint(uint64(l)) + l
+	}
+	if len(m.ManyUint32) > 0 {
+		l = 0
+		for _, e := range m.ManyUint32 {
+			l += protohelpers.SizeOfVarint(uint64(e))
 		}
-		switch fieldNum {
-		case 1:
-			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Text", wireType)
-			}
-			var stringLen uint64
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				stringLen |= uint64(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			intStringLen := int(stringLen)
-			if intStringLen < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			postIndex := iNdEx + intStringLen
-			if postIndex < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			if postIndex > l {
-				return io.ErrUnexpectedEOF
-			}
-			m.Text = string(dAtA[iNdEx:postIndex])
-			iNdEx = postIndex
-		case 2:
-			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Data", wireType)
-			}
-			var byteLen int
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				byteLen |= int(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			if byteLen < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			postIndex := iNdEx + byteLen
-			if postIndex < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			if postIndex > l {
-				return io.ErrUnexpectedEOF
-			}
-			m.Data = append(m.Data[:0], dAtA[iNdEx:postIndex]...)
-			if m.Data == nil {
-				m.Data = []byte{}
-			}
-			iNdEx = postIndex
-		case 3:
-			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Flag", wireType)
-			}
-			var v int
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				v |= int(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			m.Flag = bool(v != 0)
-		case 4:
-			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Small", wireType)
-			}
-			m.Small = 0
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				m.Small |= int32(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-		case 5:
-			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Name", wireType)
-			}
-			var stringLen uint64
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				stringLen |= uint64(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			intStringLen := int(stringLen)
-			if intStringLen < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			postIndex := iNdEx + intStringLen
-			if postIndex < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			if postIndex > l {
-				return io.ErrUnexpectedEOF
-			}
-			m.First = &Sample_Name{Name: string(dAtA[iNdEx:postIndex])}
-			iNdEx = postIndex
-		case 6:
-			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Amount", wireType)
-			}
-			var v int64
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				v |= int64(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			m.Second = &Sample_Amount{Amount: v}
-		case 7:
-			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Yes", wireType)
-			}
-			var v int
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				v |= int(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			b := bool(v != 0)
-			m.Second = &Sample_Yes{Yes: b}
-		case 8:
-			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Signed", wireType)
-			}
-			var v int32
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				v |= int32(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			v = int32((uint32(v) >> 1) ^ uint32(((v&1)<<31)>>31))
-			m.Signed = v
-		case 9:
-			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Large", wireType)
-			}
-			m.Large = 0
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				m.Large |= uint64(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-		case 10:
-			if wireType != 5 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Single", wireType)
-			}
-			var v uint32
-			if (iNdEx + 4) > l {
-				return io.ErrUnexpectedEOF
-			}
-			v = uint32(binary.LittleEndian.Uint32(dAtA[iNdEx:]))
-			iNdEx += 4
-			m.Single = float32(math.Float32frombits(v))
-		case 11:
-			if wireType != 1 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Ratio", wireType)
-			}
-			var v uint64
-			if (iNdEx + 8) > l {
-				return io.ErrUnexpectedEOF
-			}
-			v = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
-			iNdEx += 8
-			m.Ratio = float64(math.Float64frombits(v))
-		case 12:
-			if wireType != 5 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Fixed", wireType)
-			}
-			m.Fixed = 0
-			if (iNdEx + 4) > l {
-				return io.ErrUnexpectedEOF
-			}
-			m.Fixed = int32(binary.LittleEndian.Uint32(dAtA[iNdEx:]))
-			iNdEx += 4
-		case 13:
-			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Color", wireType)
-			}
-			m.Color = 0
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				m.Color |= Sample_Color(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-		case 14:
-			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Maybe", wireType)
-			}
-			var v uint32
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				v |= uint32(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			m.Maybe = &v
-		case 15:
-			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Child", wireType)
-			}
-			var msglen int
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				msglen |= int(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			if msglen < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			postIndex := iNdEx + msglen
-			if postIndex < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			if postIndex > l {
-				return io.ErrUnexpectedEOF
-			}
-			if m.Child == nil {
-				m.Child = &Sample{}
-			}
-			if err := m.Child.UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
-				return err
-			}
-			iNdEx = postIndex
-		case 16:
-			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Children", wireType)
-			}
-			var msglen int
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				msglen |= int(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			if msglen < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			postIndex := iNdEx + msglen
-			if postIndex < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			if postIndex > l {
-				return io.ErrUnexpectedEOF
-			}
-			m.Children = append(m.Children, &Sample{})
-			if err := m.Children[len(m.Children)-1].UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
-				return err
-			}
-			iNdEx = postIndex
-		case 17:
-			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Texts", wireType)
-			}
-			var stringLen uint64
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				stringLen |= uint64(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			intStringLen := int(stringLen)
-			if intStringLen < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			postIndex := iNdEx + intStringLen
-			if postIndex < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			if postIndex > l {
-				return io.ErrUnexpectedEOF
-			}
-			m.Texts = append(m.Texts, string(dAtA[iNdEx:postIndex]))
-			iNdEx = postIndex
-		case 18:
-			if wireType == 0 {
-				var v int32
-				for shift := uint(0); ; shift += 7 {
-					if shift >= 64 {
-						return protohelpers.ErrIntOverflow
-					}
-					if iNdEx >= l {
-						return io.ErrUnexpectedEOF
-					}
-					b := dAtA[iNdEx]
-					iNdEx++
-					v |= int32(b&0x7F) << shift
-					if b < 0x80 {
-						break
-					}
-				}
-				m.Packed = append(m.Packed, v)
-			} else if wireType == 2 {
-				var packedLen int
-				for shift := uint(0); ; shift += 7 {
-					if shift >= 64 {
-						return protohelpers.ErrIntOverflow
-					}
-					if iNdEx >= l {
-						return io.ErrUnexpectedEOF
-					}
-					b := dAtA[iNdEx]
-					iNdEx++
-					packedLen |= int(b&0x7F) << shift
-					if b < 0x80 {
-						break
-					}
-				}
-				if packedLen < 0 {
-					return protohelpers.ErrInvalidLength
-				}
-				postIndex := iNdEx + packedLen
-				if postIndex < 0 {
-					return protohelpers.ErrInvalidLength
-				}
-				if postIndex > l {
-					return io.ErrUnexpectedEOF
-				}
-				var elementCount int
-				var count int
-				for _, integer := range dAtA[iNdEx:postIndex] {
-					if integer < 128 {
-						count++
-					}
-				}
-				elementCount = count
-				if elementCount != 0 && len(m.Packed) == 0 {
-					m.Packed = make([]int32, 0, elementCount)
-				}
-				for iNdEx < postIndex {
-					var v int32
-					for shift := uint(0); ; shift += 7 {
-						if shift >= 64 {
-							return protohelpers.ErrIntOverflow
-						}
-						if iNdEx >= l {
-							return io.ErrUnexpectedEOF
-						}
-						b := dAtA[iNdEx]
-						iNdEx++
-						v |= int32(b&0x7F) << shift
-						if b < 0x80 {
-							break
-						}
-					}
-					m.Packed = append(m.Packed, v)
-				}
-			} else {
-				return fmt.Errorf("proto: wrong wireType = %d for field Packed", wireType)
-			}
-		case 19:
-			if wireType == 1 {
-				var v uint64
-				if (iNdEx + 8) > l {
-					return io.ErrUnexpectedEOF
-				}
-				v = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
-				iNdEx += 8
-				m.Unpacked = append(m.Unpacked, v)
-			} else if wireType == 2 {
-				var packedLen int
-				for shift := uint(0); ; shift += 7 {
-					if shift >= 64 {
-						return protohelpers.ErrIntOverflow
-					}
-					if iNdEx >= l {
-						return io.ErrUnexpectedEOF
-					}
-					b := dAtA[iNdEx]
-					iNdEx++
-					packedLen |= int(b&0x7F) << shift
-					if b < 0x80 {
-						break
-					}
-				}
-				if packedLen < 0 {
-					return protohelpers.ErrInvalidLength
-				}
-				postIndex := iNdEx + packedLen
-				if postIndex < 0 {
-					return protohelpers.ErrInvalidLength
-				}
-				if postIndex > l {
-					return io.ErrUnexpectedEOF
-				}
-				var elementCount int
-				elementCount = packedLen / 8
-				if elementCount != 0 && len(m.Unpacked) == 0 {
-					m.Unpacked = make([]uint64, 0, elementCount)
-				}
-				for iNdEx < postIndex {
-					var v uint64
-					if (iNdEx + 8) > l {
-						return io.ErrUnexpectedEOF
-					}
-					v = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
-					iNdEx += 8
-					m.Unpacked = append(m.Unpacked, v)
-				}
-			} else {
-				return fmt.Errorf("proto: wrong wireType = %d for field Unpacked", wireType)
-			}
-		case 20:
-			if wireType == 0 {
-				var v int
-				for shift := uint(0); ; shift += 7 {
-					if shift >= 64 {
-						return protohelpers.ErrIntOverflow
-					}
-					if iNdEx >= l {
-						return io.ErrUnexpectedEOF
-					}
-					b := dAtA[iNdEx]
-					iNdEx++
-					v |= int(b&0x7F) << shift
-					if b < 0x80 {
-						break
-					}
-				}
-				m.Flags = append(m.Flags, bool(v != 0))
-			} else if wireType == 2 {
-				var packedLen int
-				for shift := uint(0); ; shift += 7 {
-					if shift >= 64 {
-						return protohelpers.ErrIntOverflow
-					}
-					if iNdEx >= l {
-						return io.ErrUnexpectedEOF
-					}
-					b := dAtA[iNdEx]
-					iNdEx++
-					packedLen |= int(b&0x7F) << shift
-					if b < 0x80 {
-						break
-					}
-				}
-				if packedLen < 0 {
-					return protohelpers.ErrInvalidLength
-				}
-				postIndex := iNdEx + packedLen
-				if postIndex < 0 {
-					return protohelpers.ErrInvalidLength
-				}
-				if postIndex > l {
-					return io.ErrUnexpectedEOF
-				}
-				var elementCount int
-				elementCount = packedLen
-				if elementCount != 0 && len(m.Flags) == 0 {
-					m.Flags = make([]bool, 0, elementCount)
-				}
-				for iNdEx < postIndex {
-					var v int
-					for shift := uint(0); ; shift += 7 {
-						if shift >= 64 {
-							return protohelpers.ErrIntOverflow
-						}
-						if iNdEx >= l {
-							return io.ErrUnexpectedEOF
-						}
-						b := dAtA[iNdEx]
-						iNdEx++
-						v |= int(b&0x7F) << shift
-						if b < 0x80 {
-							break
-						}
-					}
-					m.Flags = append(m.Flags, bool(v != 0))
-				}
-			} else {
-				return fmt.Errorf("proto: wrong wireType = %d for field Flags", wireType)
-			}
-		case 21:
-			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Labels", wireType)
-			}
-			var msglen int
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				msglen |= int(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			if msglen < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			postIndex := iNdEx + msglen
-			if postIndex < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			if postIndex > l {
-				return io.ErrUnexpectedEOF
-			}
-			if m.Labels == nil {
-				m.Labels = make(map[string]string)
-			}
-			var mapkey string
-			var mapvalue string
-			for iNdEx < postIndex {
-				entryPreIndex := iNdEx
-				var wire uint64
-				for shift := uint(0); ; shift += 7 {
-					if shift >= 64 {
-						return protohelpers.ErrIntOverflow
-					}
-					if iNdEx >= l {
-						return io.ErrUnexpectedEOF
-					}
-					b := dAtA[iNdEx]
-					iNdEx++
-					wire |= uint64(b&0x7F) << shift
-					if b < 0x80 {
-						break
-					}
-				}
-				fieldNum := int32(wire >> 3)
-				if fieldNum == 1 {
-					var stringLenmapkey uint64
-					for shift := uint(0); ; shift += 7 {
-						if shift >= 64 {
-							return protohelpers.ErrIntOverflow
-						}
-						if iNdEx >= l {
-							return io.ErrUnexpectedEOF
-						}
-						b := dAtA[iNdEx]
-						iNdEx++
-						stringLenmapkey |= uint64(b&0x7F) << shift
-						if b < 0x80 {
-							break
-						}
-					}
-					intStringLenmapkey := int(stringLenmapkey)
-					if intStringLenmapkey < 0 {
-						return protohelpers.ErrInvalidLength
-					}
-					postStringIndexmapkey := iNdEx + intStringLenmapkey
-					if postStringIndexmapkey < 0 {
-						return protohelpers.ErrInvalidLength
-					}
-					if postStringIndexmapkey > l {
-						return io.ErrUnexpectedEOF
-					}
-					mapkey = string(dAtA[iNdEx:postStringIndexmapkey])
-					iNdEx = postStringIndexmapkey
-				} else if fieldNum == 2 {
-					var stringLenmapvalue uint64
-					for shift := uint(0); ; shift += 7 {
-						if shift >= 64 {
-							return protohelpers.ErrIntOverflow
-						}
-						if iNdEx >= l {
-							return io.ErrUnexpectedEOF
-						}
-						b := dAtA[iNdEx]
-						iNdEx++
-						stringLenmapvalue |= uint64(b&0x7F) << shift
-						if b < 0x80 {
-							break
-						}
-					}
-					intStringLenmapvalue := int(stringLenmapvalue)
-					if intStringLenmapvalue < 0 {
-						return protohelpers.ErrInvalidLength
-					}
-					postStringIndexmapvalue := iNdEx + intStringLenmapvalue
-					if postStringIndexmapvalue < 0 {
-						return protohelpers.ErrInvalidLength
-					}
-					if postStringIndexmapvalue > l {
-						return io.ErrUnexpectedEOF
-					}
-					mapvalue = string(dAtA[iNdEx:postStringIndexmapvalue])
-					iNdEx = postStringIndexmapvalue
-				} else {
-					iNdEx = entryPreIndex
-					skippy, err := protohelpers.Skip(dAtA[iNdEx:])
-					if err != nil {
-						return err
-					}
-					if (skippy < 0) || (iNdEx+skippy) < 0 {
-						return protohelpers.ErrInvalidLength
-					}
-					if (iNdEx + skippy) > postIndex {
-						return io.ErrUnexpectedEOF
-					}
-					iNdEx += skippy
-				}
-			}
-			m.Labels[mapkey] = mapvalue
-			iNdEx = postIndex
-		case 22:
-			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field ByNumber", wireType)
-			}
-			var msglen int
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				msglen |= int(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			if msglen < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			postIndex := iNdEx + msglen
-			if postIndex < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			if postIndex > l {
-				return io.ErrUnexpectedEOF
-			}
-			if m.ByNumber == nil {
-				m.ByNumber = make(map[int32]*Sample)
-			}
-			var mapkey int32
-			var mapvalue *Sample
-			for iNdEx < postIndex {
-				entryPreIndex := iNdEx
-				var wire uint64
-				for shift := uint(0); ; shift += 7 {
-					if shift >= 64 {
-						return protohelpers.ErrIntOverflow
-					}
-					if iNdEx >= l {
-						return io.ErrUnexpectedEOF
-					}
-					b := dAtA[iNdEx]
-					iNdEx++
-					wire |= uint64(b&0x7F) << shift
-					if b < 0x80 {
-						break
-					}
-				}
-				fieldNum := int32(wire >> 3)
-				if fieldNum == 1 {
-					for shift := uint(0); ; shift += 7 {
-						if shift >= 64 {
-							return protohelpers.ErrIntOverflow
-						}
-						if iNdEx >= l {
-							return io.ErrUnexpectedEOF
-						}
-						b := dAtA[iNdEx]
-						iNdEx++
-						mapkey |= int32(b&0x7F) << shift
-						if b < 0x80 {
-							break
-						}
-					}
-				} else if fieldNum == 2 {
-					var mapmsglen int
-					for shift := uint(0); ; shift += 7 {
-						if shift >= 64 {
-							return protohelpers.ErrIntOverflow
-						}
-						if iNdEx >= l {
-							return io.ErrUnexpectedEOF
-						}
-						b := dAtA[iNdEx]
-						iNdEx++
-						mapmsglen |= int(b&0x7F) << shift
-						if b < 0x80 {
-							break
-						}
-					}
-					if mapmsglen < 0 {
-						return protohelpers.ErrInvalidLength
-					}
-					postmsgIndex := iNdEx + mapmsglen
-					if postmsgIndex < 0 {
-						return protohelpers.ErrInvalidLength
-					}
-					if postmsgIndex > l {
-						return io.ErrUnexpectedEOF
-					}
-					mapvalue = &Sample{}
-					if err := mapvalue.UnmarshalVT(dAtA[iNdEx:postmsgIndex]); err != nil {
-						return err
-					}
-					iNdEx = postmsgIndex
-				} else {
-					iNdEx = entryPreIndex
-					skippy, err := protohelpers.Skip(dAtA[iNdEx:])
-					if err != nil {
-						return err
-					}
-					if (skippy < 0) || (iNdEx+skippy) < 0 {
-						return protohelpers.ErrInvalidLength
-					}
-					if (iNdEx + skippy) > postIndex {
-						return io.ErrUnexpectedEOF
-					}
-					iNdEx += skippy
-				}
-			}
-			m.ByNumber[mapkey] = mapvalue
-			iNdEx = postIndex
-		case 23:
-			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Time", wireType)
-			}
-			var msglen int
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				msglen |= int(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			if msglen < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			postIndex := iNdEx + msglen
-			if postIndex < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			if postIndex > l {
-				return io.ErrUnexpectedEOF
-			}
-			if m.Time == nil {
-				m.Time = &timestamppb.Timestamp{}
-			}
-			if err := (*timestamppb1.Timestamp)(m.Time).UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
-				return err
-			}
-			iNdEx = postIndex
-		case 24:
-			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Any", wireType)
-			}
-			var msglen int
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				msglen |= int(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			if msglen < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			postIndex := iNdEx + msglen
-			if postIndex < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			if postIndex > l {
-				return io.ErrUnexpectedEOF
-			}
-			if m.Any == nil {
-				m.Any = &anypb.Any{}
-			}
-			if err := (*anypb1.Any)(m.Any).UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
-				return err
-			}
-			iNdEx = postIndex
-		case 25:
-			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Chosen", wireType)
-			}
-			var msglen int
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				msglen |= int(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			if msglen < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			postIndex := iNdEx + msglen
-			if postIndex < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			if postIndex > l {
-				return io.ErrUnexpectedEOF
-			}
-			if oneof, ok := m.First.(*Sample_Chosen); ok {
-				if err := oneof.Chosen.UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
-					return err
-				}
-			} else {
-				v := &Sample{}
-				if err := v.UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
-					return err
-				}
-				m.First = &Sample_Chosen{Chosen: v}
-			}
-			iNdEx = postIndex
-		case 26:
-			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Plain", wireType)
-			}
-			var msglen int
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				msglen |= int(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			if msglen < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			postIndex := iNdEx + msglen
-			if postIndex < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			if postIndex > l {
-				return io.ErrUnexpectedEOF
-			}
-			if m.Plain == nil {
-				m.Plain = &descriptorpb.UninterpretedOption_NamePart{}
-			}
-			if unmarshal, ok := interface{}(m.Plain).(interface {
-				UnmarshalVT([]byte) error
-			}); ok {
-				if err := unmarshal.UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
-					return err
-				}
-			} else {
-				if err := proto.Unmarshal(dAtA[iNdEx:postIndex], m.Plain); err != nil {
-					return err
-				}
-			}
-			iNdEx = postIndex
-		case 5000:
-			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Distant", wireType)
-			}
-			var stringLen uint64
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				stringLen |= uint64(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			intStringLen := int(stringLen)
-			if intStringLen < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			postIndex := iNdEx + intStringLen
-			if postIndex < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			if postIndex > l {
-				return io.ErrUnexpectedEOF
-			}
-			m.Distant = string(dAtA[iNdEx:postIndex])
-			iNdEx = postIndex
-		default:
-			iNdEx = preIndex
-			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
-			if err != nil {
-				return err
-			}
-			if (skippy < 0) || (iNdEx+skippy) < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			if (iNdEx + skippy) > l {
-				return io.ErrUnexpectedEOF
-			}
-			m.unknownFields = append(m.unknownFields, dAtA[iNdEx:iNdEx+skippy]...)
-			iNdEx += skippy
+		n += 2 + protohelpers.SizeOfVarint(uint64(l)) + l
+	}
+	if len(m.ManyInt64) > 0 {
+		l = 0
+		for _, e := range m.ManyInt64 {
+			l += protohelpers.SizeOfVarint(uint64(e))
+		}
+		n += 2 + protohelpers.SizeOfVarint(uint64(l)) + l
+	}
+	if len(m.ManySint64) > 0 {
+		l = 0
+		for _, e := range m.ManySint64 {
+			l += protohelpers.SizeOfZigzag(uint64(e))
+		}
+		n += 2 + protohelpers.SizeOfVarint(uint64(l)) + l
+	}
+	if len(m.ManyUint64) > 0 {
+		l = 0
+		for _, e := range m.ManyUint64 {
+			l += protohelpers.SizeOfVarint(uint64(e))
+		}
+		n += 2 + protohelpers.SizeOfVarint(uint64(l)) + l
+	}
+	if len(m.ManyFixed32) > 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(len(m.ManyFixed32)*4)) + len(m.ManyFixed32)*4
+	}
+	if len(m.ManySfixed32) > 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(len(m.ManySfixed32)*4)) + len(m.ManySfixed32)*4
+	}
+	if len(m.ManyFloat) > 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(len(m.ManyFloat)*4)) + len(m.ManyFloat)*4
+	}
+	if len(m.ManyFixed64) > 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(len(m.ManyFixed64)*8)) + len(m.ManyFixed64)*8
+	}
+	if len(m.ManySfixed64) > 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(len(m.ManySfixed64)*8)) + len(m.ManySfixed64)*8
+	}
+	if len(m.ManyDouble) > 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(len(m.ManyDouble)*8)) + len(m.ManyDouble)*8
+	}
+	if len(m.ManyString) > 0 {
+		for _, s := range m.ManyString {
+			l = len(s)
+			n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
 		}
 	}
+	if len(m.ManyBytes) > 0 {
+		for _, b := range m.ManyBytes {
+			l = len(b)
+			n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+		}
+	}
+	if len(m.ManyColor) > 0 {
+		l = 0
+		for _, e := range m.ManyColor {
+			l += protohelpers.SizeOfVarint(uint64(e))
+		}
+		n += 2 + protohelpers.SizeOfVarint(uint64(l)) + l
+	}
+	if len(m.ManyShapes) > 0 {
+		for _, e := range m.ManyShapes {
+			l = e.SizeVT()
+			n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+		}
+	}
+	if vtmsg, ok := m.Choice.(interface{ SizeVT() int }); ok {
+		n += vtmsg.SizeVT()
+	}
+	if len(m.StringToBytes) > 0 {
+		for k, v := range m.StringToBytes {
+			_ = k
+			_ = v
+			l = 1 + len(v) + protohelpers.SizeOfVarint(uint64(len(v)))
+			mapEntrySize := 1 + len(k) + protohelpers.SizeOfVarint(uint64(len(k))) + l
+			n += mapEntrySize + 2 + protohelpers.SizeOfVarint(uint64(mapEntrySize))
+		}
+	}
+	if len(m.BoolToDouble) > 0 {
+		for k, v := range m.BoolToDouble {
+			_ = k
+			_ = v
+			mapEntrySize := 1 + 1 + 1 + 8
+			n += mapEntrySize + 2 + protohelpers.SizeOfVarint(uint64(mapEntrySize))
+		}
+	}
+	if len(m.Sint64ToColor) > 0 {
+		for k, v := range m.Sint64ToColor {
+			_ = k
+			_ = v
+			mapEntrySize := 1 + protohelpers.SizeOfZigzag(uint64(k)) + 1 + protohelpers.SizeOfVarint(uint64(v))
+			n += mapEntrySize + 2 + protohelpers.SizeOfVarint(uint64(mapEntrySize))
+		}
+	}
+	if len(m.Fixed32ToString) > 0 {
+		for k, v := range m.Fixed32ToString {
+			_ = k
+			_ = v
+			mapEntrySize := 1 + 4 + 1 + len(v) + protohelpers.SizeOfVarint(uint64(len(v)))
+			n += mapEntrySize + 2 + protohelpers.SizeOfVarint(uint64(mapEntrySize))
+		}
+	}
+	if len(m.StringToShapes) > 0 {
+		for k, v := range m.StringToShapes {
+			_ = k
+			_ = v
+			l = 0
+			if v != nil {
+				l = v.SizeVT()
+			}
+			l += 1 + protohelpers.SizeOfVarint(uint64(l))
+			mapEntrySize := 1 + len(k) + protohelpers.SizeOfVarint(uint64(len(k))) + l
+			n += mapEntrySize + 2 + protohelpers.SizeOfVarint(uint64(mapEntrySize))
+		}
+	}
+	if m.Value != nil {
+		l = (*structpb1.Value)(m.Value).SizeVT()
+		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.Sample != nil {
+		l = m.Sample.SizeVT()
+		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	n += len(m.unknownFields)
+	return n
+}
 
-	if iNdEx > l {
-		return io.ErrUnexpectedEOF
+func (m *Shapes_ChosenBool) SizeVT() (n int) {
+	if m == nil {
+		return 0
 	}
-	return nil
+	var l int
+	_ = l
+	n += 3
+	return n
+}
+func (m *Shapes_ChosenSint32) SizeVT() (n int) {
+	if m == nil {
+		return 0
+	}
+	var l int
+	_ = l
+	n += 2 + protohelpers.SizeOfZigzag(uint64(m.ChosenSint32))
+	return n
+}
+func (m *Shapes_ChosenDouble) SizeVT() (n int) {
+	if m == nil {
+		return 0
+	}
+	var l int
+	_ = l
+	n += 10
+	return n
+}
+func (m *Shapes_ChosenString) SizeVT() (n int) {
+	if m == nil {
+		return 0
+	}
+	var l int
+	_ = l
+	l = len(m.ChosenString)
+	n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	return n
+}
+func (m *Shapes_ChosenBytes) SizeVT() (n int) {
+	if m == nil {
+		return 0
+	}
+	var l int
+	_ = l
+	l = len(m.ChosenBytes)
+	n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	return n
+}
+func (m *Shapes_ChosenShapes) SizeVT() (n int) {
+	if m == nil {
+		return 0
+	}
+	var l int
+	_ = l
+	if m.ChosenShapes != nil {
+		l = m.ChosenShapes.SizeVT()
+		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	} else {
+		n += 3
+	}
+	return n
 }
