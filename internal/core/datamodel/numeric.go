@@ -17,7 +17,8 @@ import (
 // has one already may keep it, so that its other fields can still change.
 func (s *Concern) checkFinite(stored *rkcyv1.Instance, after proto.Message) error {
 	for _, n := range s.numerics {
-		text := after.ProtoReflect().Get(n.Field).String()
+		value, _ := codec.Get(after, n.Field)
+		text := value.String()
 		if !n.NotFinite(text) {
 			continue
 		}

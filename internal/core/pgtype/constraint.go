@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -78,11 +79,12 @@ func storedColumns(desc protoreflect.MessageDescriptor) (all []storedColumn) {
 
 // value returns the value of the column, or nil for NULL.
 func (c storedColumn) value(r protoreflect.Message) (any, error) {
+	v, has := codec.Get(r.Interface(), c.fd)
 	switch {
-	case Nullable(c.fd) && !r.Has(c.fd):
+	case !has && Nullable(c.fd):
 		return nil, nil // nil stands for NULL
 	case c.described != nil && c.described.forms != nil:
-		texts, err := c.described.appendValues(nil, r.Get(c.fd))
+		texts, err := c.described.appendValues(nil, v)
 		if err != nil {
 			return nil, err
 		}
@@ -90,7 +92,7 @@ func (c storedColumn) value(r protoreflect.Message) (any, error) {
 	case Type(c.fd) == JSONB:
 		return "", nil // checks can only test jsonb columns for NULL
 	}
-	return encodeScalar(c.fd, r.Get(c.fd))
+	return encodeScalar(c.fd, v)
 }
 
 // CheckConstraints validates the check, unique, foreign_key and size_limit options of a message.

@@ -242,7 +242,7 @@ func Fit(of proto.Message) func(effective time.Time, m proto.Message) error {
 		if err != nil {
 			panic(fmt.Sprintf("column: field %s: %v", fields.Get(i).FullName(), err))
 		}
-		if d != nil {
+		if d != nil && !d.acceptsAll() {
 			all = append(all, d)
 		}
 	}
@@ -260,7 +260,7 @@ func Fit(of proto.Message) func(effective time.Time, m proto.Message) error {
 	return func(effective time.Time, m proto.Message) error {
 		r := m.ProtoReflect()
 		for _, d := range all {
-			if column, err := d.fit(r, effective); err != nil {
+			if column, err := d.fit(m, effective); err != nil {
 				return txn.Errorf(errcode.InvalidArgument, "column %s of type %s: %w", column.GetName(), column.GetType(), err).
 					With(errdetail.Field, string(d.fd.Name()))
 			}
@@ -285,22 +285,28 @@ func Fit(of proto.Message) func(effective time.Time, m proto.Message) error {
 	}
 }
 
-func (d *described) fit(r protoreflect.Message, effective time.Time) (*rkcyv1.Column, error) {
+// acceptsAll reports whether fit would leave every value of the field as it is.
+func (d *described) acceptsAll() bool {
+	return d.forms == nil && d.columns[0].GetType() != Smallint && !d.columns[0].GetNotNull()
+}
+
+func (d *described) fit(m proto.Message, effective time.Time) (*rkcyv1.Column, error) {
 	first := d.columns[0]
-	if d.nullable && !r.Has(d.fd) {
+	v, has := codec.Get(m, d.fd)
+	if d.nullable && !has {
 		switch {
 		case first.GetDefault() == "now":
 			// A column without a time zone is read and written as UTC, so the local time is stored by shifting the
 			// instant.
 			_, offset := effective.In(d.zone).Zone()
-			d.setTime(r, effective.Add(time.Duration(offset)*time.Second))
+			d.setTime(m.ProtoReflect(), effective.Add(time.Duration(offset)*time.Second))
+			v, _ = codec.Get(m, d.fd)
 		case first.GetNotNull():
 			return first, errors.New("a value is required, because the column is NOT NULL")
 		default:
 			return nil, nil // nil stands for NULL
 		}
 	}
-	v := r.Get(d.fd)
 	switch {
 	case d.forms == nil:
 		if first.GetType() == Smallint && (v.Int() < math.MinInt16 || v.Int() > math.MaxInt16) {
@@ -311,30 +317,44 @@ func (d *described) fit(r protoreflect.Message, effective time.Time) (*rkcyv1.Co
 		t, err := timeOf(v)
 		// The row keeps neither the excess precision nor unknown fields, so the cached instance must not either.
 		if stored := t.Truncate(d.unit); err == nil && (!stored.Equal(t) || len(v.Message().GetUnknown()) > 0) {
-			d.setTime(r, stored)
+			d.setTime(m.ProtoReflect(), stored)
 		}
 		return first, err
 	}
-	text := v.String()
+	given := v.String()
+	if d.key {
+		return d.checkKey(given)
+	}
+	text := given
 	if text == "" {
 		text = first.GetDefault()
 	}
-	parts := []string{text}
+	written, err := d.forms[0](text)
+	if err == nil && written != given { // setting a field by reflection is slow
+		m.ProtoReflect().Set(d.fd, protoreflect.ValueOfString(written))
+	}
+	return first, err
+}
+
+// checkKey returns an error, and its column, unless the columns would hold a key as it is.
+func (d *described) checkKey(key string) (*rkcyv1.Column, error) {
+	parts := append(make([]string, 0, 8), key)
 	if len(d.columns) > 1 {
-		var err error
-		if parts, err = txn.SplitKey(text, len(d.columns)); err != nil {
-			return first, err
+		parts = slices.AppendSeq(parts[:0], strings.SplitSeq(key, "/"))
+		if len(parts) != len(d.columns) || strings.Contains(key, "%") { // only then is SplitKey worth its allocation
+			var err error
+			if parts, err = txn.SplitKey(key, len(d.columns)); err != nil {
+				return d.columns[0], err
+			}
 		}
 	}
 	for i, part := range parts {
 		written, err := d.forms[i](part)
-		switch {
-		case err != nil:
+		if err != nil {
 			return d.columns[i], err
-		case written != part && d.key: // otherwise two keys could map to the same row
+		}
+		if written != part { // otherwise two keys could map to the same row
 			return d.columns[i], fmt.Errorf("a key must be in PostgreSQL's output format: %s", written)
-		case !d.key && written != v.String(): // setting a field by reflection is slow
-			r.Set(d.fd, protoreflect.ValueOfString(written))
 		}
 	}
 	return nil, nil // nil means that the value is valid

@@ -13,6 +13,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/google/uuid"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 )
 
 // A Form converts text to PostgreSQL's output format for one type, so that the value in memory
@@ -95,6 +97,9 @@ func textForm(limit int) Form {
 		if limit > 0 && len(s) > limit && utf8.RuneCountInString(s) > limit {
 			return "", fmt.Errorf("the text has %d characters, and at most %d are allowed", utf8.RuneCountInString(s), limit)
 		}
+		if codec.IsPlainText(s) {
+			return s, nil
+		}
 		return s, checkText(s)
 	}
 }
@@ -103,7 +108,12 @@ func textForm(limit int) Form {
 // so the Form strips trailing spaces.
 func paddedForm(length int) Form {
 	text := textForm(length)
-	return func(s string) (string, error) { return text(strings.TrimRight(s, " ")) }
+	return func(s string) (string, error) {
+		if strings.HasSuffix(s, " ") {
+			s = strings.TrimRight(s, " ")
+		}
+		return text(s)
+	}
 }
 
 func enumForm(labels []string) Form {
@@ -117,6 +127,9 @@ func enumForm(labels []string) Form {
 
 func integerForm(bits int) Form {
 	return func(s string) (string, error) {
+		if n := wholeDigits(s); n > 0 && n == len(s) && n <= (bits-1)*3/10 { // a bit holds more than 0.3 digits
+			return s, nil
+		}
 		n, err := strconv.ParseInt(s, 10, bits)
 		if errors.Is(err, strconv.ErrRange) {
 			return "", fmt.Errorf("the number does not fit into %d bits", bits)
@@ -129,6 +142,21 @@ func integerForm(bits int) Form {
 		}
 		return strconv.FormatInt(n, 10), nil
 	}
+}
+
+// wholeDigits returns the number of digits at the start of s, or 0 if they have a leading zero.
+func wholeDigits(s string) int {
+	if n := countDigits(s); n < 2 || s[0] != '0' {
+		return n
+	}
+	return 0
+}
+
+func countDigits(s string) (n int) {
+	for n < len(s) && s[n]-'0' <= 9 {
+		n++
+	}
+	return n
 }
 
 func booleanForm(s string) (string, error) {
@@ -153,7 +181,7 @@ func splitNumber(s string) (sign, whole, fraction, exponent string, ok bool) {
 		}
 		return "", s
 	}
-	isDigits := func(s string) bool { return !strings.ContainsFunc(s, func(r rune) bool { return r < '0' || r > '9' }) }
+	isDigits := func(s string) bool { return countDigits(s) == len(s) }
 	if i := strings.IndexAny(s, "eE"); i >= 0 {
 		s, exponent = s[:i], s[i+1:]
 		if _, digits := cutSign(exponent); digits == "" || !isDigits(digits) {
@@ -177,6 +205,12 @@ const (
 // numericForm returns the Form for numeric(precision, scale). Precision 0 means unconstrained.
 func numericForm(precision, scale int) Form {
 	return func(s string) (string, error) {
+		// Most values come from the column, or from arithmetic with its scale.
+		if n := wholeDigits(s); n > 0 && scale > 0 && len(s) == n+1+scale && s[n] == '.' && countDigits(s[n+1:]) == scale {
+			if n <= precision-scale || s[0] == '0' && precision == scale {
+				return s, nil
+			}
+		}
 		// A column with a precision can hold NaN, but no infinity.
 		if s == "NaN" || precision == 0 && (s == "Infinity" || s == "-Infinity") {
 			return s, nil
