@@ -72,7 +72,7 @@ func TestOneHistoryHasTheSameAnswersEverywhere(t *testing.T) {
 					answers := e.play(t, transport)
 					if reference == nil {
 						reference = answers
-						t.Log(strings.Join(answers, "\n"))
+						checkVariety(t, strings.Join(answers, "\n"))
 					}
 					for i := range min(len(answers), len(reference)) {
 						if answers[i] != reference[i] {
@@ -85,6 +85,17 @@ func TestOneHistoryHasTheSameAnswersEverywhere(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// checkVariety fails if a history has become so dull that it would miss differences.
+func checkVariety(t *testing.T, answers string) {
+	t.Helper()
+	t.Log(answers)
+	for _, want := range []string{"replayed=[true]", "not modified", "hashed=true", "PermissionDenied", "NotFound", "live: {", ownerMarker} {
+		if *historySeed == 1 && !strings.Contains(answers, want) {
+			t.Errorf("no answer has %q", want)
+		}
 	}
 }
 
@@ -154,6 +165,9 @@ func (e *variantEdge) play(t *testing.T, transport string) []string {
 		case n < 3:
 			writes = append(writes, h.randomWrite())
 			h.run(writes[len(writes)-1])
+			if n == 0 { // the response was lost
+				h.run(writes[len(writes)-1])
+			}
 		case n == 3 && len(writes) > 0: // a retry, sometimes with another request
 			retry := pick(h, writes[max(len(writes)-3, 0):]...)
 			if h.rand.IntN(4) == 0 {
@@ -163,6 +177,7 @@ func (e *variantEdge) play(t *testing.T, transport string) []string {
 			h.run(retry)
 		case n == 4: // a member joins, gets another role, or leaves
 			user := pick(h, "bob", "eddie")
+			h.store(officev1.NoteCreate(note).Step) // unless it still exists
 			h.store(teamv1.MemberDelete(teamv1.MemberKey{Org: h.name, User: user}).Step)
 			if role := h.rand.IntN(4); role <= int(teamv1.Role_ADMIN) {
 				h.store(teamv1.MemberCreate(member(h.name, user, teamv1.Role(role))).Step)
@@ -184,9 +199,10 @@ func (e *variantEdge) play(t *testing.T, transport string) []string {
 
 func pick[T any](h *history, from ...T) T { return from[h.rand.IntN(len(from))] }
 
-// store runs a step with the rights of staff. The instance need not exist.
+// store runs a step with the rights of staff. It does not matter whether the instance exists.
 func (h *history) store(step txn.Step) {
-	if _, err := h.Run(h.t.Context(), step); err != nil && txn.CodeOf(err) != errcode.NotFound {
+	if _, err := h.Run(h.t.Context(), step); err != nil && txn.CodeOf(err) != errcode.NotFound &&
+		txn.CodeOf(err) != errcode.AlreadyExists {
 		h.t.Fatalf("%v: %v", step, err)
 	}
 }
@@ -201,7 +217,7 @@ type historyCall struct {
 
 // randomCall returns a call without a method. It often has a precondition, which may be malformed.
 func (h *history) randomCall() historyCall {
-	c := historyCall{who: pick(h, 0, 0, 0, 1, 2, 3, 4)}
+	c := historyCall{who: pick(h, 0, 0, 0, 0, 0, 1, 1, 2, 3, 4)}
 	if h.rand.IntN(4) == 0 {
 		c.headers = []string{pick(h, "if-match", "if-none-match"), pick(h, `"1"`, `"2"`, `"1", "2", "3"`, "*", "*", `W/"1"`, "1")}
 	}
@@ -233,9 +249,12 @@ func (h *history) randomWrite() historyCall {
 }
 
 func (h *history) randomRead() historyCall {
-	c, id := h.randomCall(), h.name+pick(h, "", "", "", "", "missing")
+	c, id := h.randomCall(), h.name+pick(h, "", "", "", "", "", "", "", "missing")
 	switch h.rand.IntN(7) {
-	case 0, 1:
+	case 0:
+		c.path, c.request = teamv1.Team_ReadInvoice_FullMethodName, &teamv1.Ref{Id: id}
+		c.headers = []string{"if-none-match", "*"}
+	case 1:
 		c.path, c.request = officev1.Office_ReadNote_FullMethodName, &officev1.Ref{Id: h.name + pick(h, "a", "a", "b")}
 	case 2:
 		c.path, c.request = teamv1.Team_ReadInvoice_FullMethodName, &teamv1.Ref{Id: id}
