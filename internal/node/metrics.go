@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
 	"github.com/rocketcycle/rocketcycle/internal/ops/monitor"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -86,6 +87,15 @@ func (e *edgeRole) observe(i *telemetry.Instruments) {
 	i.Observe("rkcy.edge.limited", func(s telemetry.Sample) {
 		for entry, count := range e.gateway.Status().Limited {
 			s(float64(count), attribute.String(telemetry.LabelLimit, entry))
+		}
+	})
+	i.Observe("rkcy.edge.flow_control.refused", func(s telemetry.Sample) {
+		var r txnsubmit.FlowRefusals
+		if client, err := e.runner.Client(); err == nil {
+			r = client.FlowRefusals()
+		}
+		for cause, count := range map[string]uint64{"timeout": r.Timeout, "backlog": r.Backlog, "full": r.Full} {
+			s(float64(count), attribute.String(telemetry.LabelCause, cause))
 		}
 	})
 	i.Observe("rkcy.edge.websockets", func(s telemetry.Sample) { s(float64(e.gateway.Status().WebSockets)) })

@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -26,7 +27,7 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-var overloadDuration = flag.Duration("overload.duration", 20*time.Second, "duration of the load in TestFlowControlBoundsTheLag")
+var overloadDuration = flag.Duration("overload.duration", 5*time.Second, "least duration of the load in TestFlowControlBoundsTheLag")
 
 const (
 	rowsPerWrite  = 25
@@ -52,6 +53,8 @@ type slowPlatform struct {
 	tokens  *devtoken.Issuer
 	storage *node.Node
 	edges   [2]*node.Node
+	games   [2]rpgv1.RpgServiceClient
+	players atomic.Int64
 }
 
 func newSlowPlatform(t *testing.T, options ...fileOption) *slowPlatform {
@@ -70,6 +73,7 @@ func newSlowPlatform(t *testing.T, options ...fileOption) *slowPlatform {
 	}
 	p.storage = start(node.Roles{Storage: true})
 	p.edges = [2]*node.Node{start(node.Roles{Edge: true, Processor: true}), start(node.Roles{Edge: true})}
+	p.games = [2]rpgv1.RpgServiceClient{client(t, p.edges[0]), client(t, p.edges[1])}
 	p.execute(fmt.Sprintf(`CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
 	PERFORM pg_advisory_xact_lock(1), pg_sleep((SELECT count(*) FROM added) / %d.0);
 	RETURN NULL;
@@ -114,7 +118,7 @@ type writeResults struct {
 // write starts perSecond writes per second on the edges in turn, without waiting for their responses. They have one row
 // each unless bulk is true.
 func (p *slowPlatform) write(caller string, bulk bool, perSecond int, lasting time.Duration) (r writeResults) {
-	ctx, games := p.as(caller), [2]rpgv1.RpgServiceClient{client(p.t, p.edges[0]), client(p.t, p.edges[1])}
+	ctx, games := p.as(caller), p.games
 	var mu sync.Mutex
 	var writes sync.WaitGroup
 	start := time.Now()
@@ -126,7 +130,7 @@ func (p *slowPlatform) write(caller string, bulk bool, perSecond int, lasting ti
 			if bulk {
 				_, err = games[i%2].CreateOffer(ctx, &rpgv1.TradeRequest{})
 			} else {
-				_, err = games[i%2].CreatePlayer(ctx, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Username: fmt.Sprint(caller, i)}})
+				_, err = games[i%2].CreatePlayer(ctx, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Username: fmt.Sprint(caller, p.players.Add(1))}})
 			}
 			mu.Lock()
 			defer mu.Unlock()
@@ -147,35 +151,58 @@ func (p *slowPlatform) write(caller string, bulk bool, perSecond int, lasting ti
 	return r
 }
 
+// add adds the counts of another round.
+func (r *writeResults) add(more writeResults) {
+	r.admitted += more.admitted
+	r.refused += more.refused
+}
+
 // One caller writes 2.5 times as fast as the database, like many browsers, which don't wait for each other. Without flow
-// control, the lag would grow without limit, and the lists would fail. It is not parallel, because it checks times.
+// control, the lag would grow without limit, and the lists would fail. Package txnsubmit tests the rates and the delays,
+// with a clock that a busy machine does not affect.
 func TestFlowControlBoundsTheLag(t *testing.T) {
 	p := newSlowPlatform(t)
-	overload, slowest := 2.5, 3*time.Second
-	if testing.Short() { // it runs next to other packages' tests, so it leaves a margin
-		overload, slowest = 1.5, 10*time.Second
-	}
 	var heavy, bystander writeResults
-	var callers sync.WaitGroup
-	callers.Go(func() { heavy = p.write("heavy", true, int(overload*rowsPerSecond/rowsPerWrite), *overloadDuration) })
-	callers.Go(func() { bystander = p.write("bystander", false, 4, *overloadDuration) })
-	// Each list waits for all that was written before it, but only for ten seconds.
-	reader, reads := p.as("reader"), readClient(t, p.edges[1])
-	for end := time.Now().Add(*overloadDuration); time.Now().Before(end) && supervise.Sleep(t.Context(), time.Second) == nil; {
-		callers.Go(func() {
-			_, err := reads.List(reader, &edgev1.ListRequest{Concern: "player", Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE})
-			if err != nil {
-				t.Errorf("list: %v", err)
-			}
-		})
+	var mu sync.Mutex
+	var rounds sync.WaitGroup
+	load, stop := context.WithCancel(t.Context())
+	defer rounds.Wait()
+	defer stop()
+	rounds.Go(func() {
+		for ; load.Err() == nil; _ = supervise.Sleep(load, time.Second) {
+			rounds.Go(func() {
+				r := p.write("heavy", true, rowsPerSecond*5/2/rowsPerWrite, time.Second)
+				mu.Lock()
+				defer mu.Unlock()
+				heavy.add(r)
+			})
+		}
+	})
+	soFar := func() writeResults {
+		mu.Lock()
+		defer mu.Unlock()
+		return heavy
 	}
-	callers.Wait()
-	if heavy.refused == 0 || heavy.maxLag > 15*time.Second || max(heavy.slowest, bystander.slowest) > slowest {
-		t.Errorf("want some writes refused, the others to take under %v, and a lag under 15 s", slowest)
+	began := time.Now()
+	testkit.Until(t, "flow control refuses writes", func() bool { return soFar().refused > 0 })
+
+	// The overload goes on for as long as these steps take.
+	before := soFar()
+	for first := true; first || time.Since(began) < *overloadDuration; first = false {
+		bystander.add(p.write("bystander", false, 1, 2*time.Second))
 	}
-	if rows := heavy.admitted * rowsPerWrite; float64(rows) < 0.7*rowsPerSecond*overloadDuration.Seconds() {
-		t.Errorf("only %d rows were admitted", rows)
+	testkit.Until(t, "the overload is both served and refused", func() bool {
+		now := soFar()
+		return (now.admitted-before.admitted)*rowsPerWrite > 3*rowsPerSecond && now.refused > before.refused
+	})
+	testkit.Until(t, "the lag is back under ten seconds", func() bool { return p.lag() < 10*time.Second })
+	// A list waits for all that was written before it, but only for ten seconds.
+	request := &edgev1.ListRequest{Concern: "player", Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE}
+	if _, err := readClient(t, p.edges[1]).List(p.as("reader"), request); err != nil {
+		t.Errorf("list: %v", err)
 	}
+	stop()
+	rounds.Wait()
 	if bystander.refused > 0 {
 		t.Errorf("%d writes of the bystander were refused", bystander.refused)
 	}

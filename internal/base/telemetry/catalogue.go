@@ -31,6 +31,7 @@ const (
 	LabelJob       = "job_name"                 // Prometheus has its own label "job"
 	LabelSource    = "source"
 	LabelReason    = "reason"   // the kind of a problem
+	LabelCause     = "cause"    // of a refusal
 	LabelSeverity  = "severity" // of a problem
 )
 
@@ -100,6 +101,9 @@ func Catalogue() []Metric {
 		{"rkcy.edge.shed", counter, "{request}", edge, nil, "Requests and connections refused because the edge was full."},
 		{"rkcy.edge.limited", counter, "{request}", edge, labels(LabelLimit),
 			"Requests rejected because the caller exceeded its rate, share or budget. The label is the entry of edge.callers."},
+		{"rkcy.edge.flow_control.refused", counter, "{transaction}", edge, labels(LabelCause),
+			"Writes refused because the database is behind: timeout (no turn in time), backlog (the caller has too many " +
+				"waiting) or full (the edge has)."},
 		{"rkcy.edge.websockets", gauge, "{connection}", edge, nil, "Open WebSockets."},
 		{"rkcy.edge.waiting", gauge, "{transaction}", edge, nil, "Submitted transactions whose response the edge is waiting for."},
 		{"rkcy.edge.nodes", gauge, "{node}", edge, nil, "Nodes known through gossip, including this one; 0 if gossip is off."},

@@ -6,7 +6,6 @@ package txnsubmit
 
 import (
 	"cmp"
-	"container/heap"
 	"context"
 	"errors"
 	"fmt"
@@ -23,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/limit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -124,11 +124,10 @@ type Client struct {
 	copies     map[txn.ID]*Call
 	copyBudget copyBudget
 	groups     map[readKey]*readGroup
-	deadlines  deadlines
-	// alarm is the one timer for all deadlines. It fires at alarmAt, unless that is zero.
-	alarm   *time.Timer
-	alarmAt time.Time
-	closed  bool
+	// alarm is the one timer for all deadlines. It fires at alarmAt, unless that is zero, and never before restUntil.
+	alarm              *time.Timer
+	alarmAt, restUntil time.Time
+	closed             bool
 	// cutNumber is the highest cut number seen in a response. New transactions are stamped with it.
 	cutNumber atomic.Uint64
 }
@@ -141,6 +140,7 @@ func New(cfg Config) (*Client, error) {
 	}
 	return &Client{
 		cfg:       cfg,
+		flow:      flowGate{queue: limit.Queue[flowCallerID]{Places: 1}, callers: map[flowCallerID]flowCaller{}},
 		responses: sync.Pool{New: func() any { return &rkcyv1.Response{} }},
 		waiting:   map[txn.ID]*Call{},
 		copies:    map[txn.ID]*Call{},
@@ -167,7 +167,7 @@ func (c *Client) add(call *Call) {
 	c.waiting[call.id] = call
 	c.inFlight.Add(1)
 	if !call.deadline.IsZero() {
-		c.watch(call)
+		c.watch(call.deadline)
 	}
 }
 
@@ -192,9 +192,6 @@ func (c *Client) remove(call *Call) {
 	c.stopAsking(call)
 	c.release(call.sharing.leads, call, 0)
 	c.inFlight.Add(-1)
-	if !call.deadline.IsZero() {
-		heap.Remove(&c.deadlines, call.index)
-	}
 }
 
 // CutNumber returns the highest cut number seen in a response, or 0 if there has been none.
@@ -245,6 +242,7 @@ func (c *Client) Deliver(value []byte) error {
 			run.response = r
 			kept = true
 		}
+		call.confirm()
 		call.waiter.Finished(call.outcomeOf(r))
 	}
 	if !kept {
@@ -261,6 +259,7 @@ func (c *Client) DeliverReply(r txnstate.Reply) error {
 	}
 	c.observeCutNumber(r.Committed.CutNumber)
 	if call := c.take(r.Committed.Result.ID); call != nil {
+		call.confirm()
 		call.waiter.Finished(r.Committed.Result, nil)
 	}
 	return nil

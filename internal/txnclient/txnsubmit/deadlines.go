@@ -1,65 +1,50 @@
 package txnsubmit
 
 import (
-	"container/heap"
 	"context"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// deadlines is a heap of the calls that do not block, the earliest deadline first.
-type deadlines []*Call
+// Nearly all calls finish long before their deadlines, so nothing keeps those in order. One timer fires at the earliest
+// deadline that it knows of, and a sweep then finds the late calls and the next deadline.
 
-func (d deadlines) Len() int           { return len(d) }
-func (d deadlines) Less(i, j int) bool { return d[i].deadline.Before(d[j].deadline) }
+// sweepRest is the pause after a sweep, for each waiting call. It keeps a client with short timeouts from making the
+// edge sweep all the time, and lets a call of a full edge end a few milliseconds late.
+const sweepRest = time.Microsecond
 
-func (d deadlines) Swap(i, j int) {
-	d[i], d[j] = d[j], d[i]
-	d[i].index, d[j].index = i, j
-}
-
-func (d *deadlines) Push(v any) {
-	call := v.(*Call)
-	call.index, *d = len(*d), append(*d, call)
-}
-
-func (d *deadlines) Pop() any {
-	last := len(*d) - 1
-	call := (*d)[last]
-	(*d)[last], *d = nil, (*d)[:last]
-	return call
-}
-
-// watch adds a call to c.deadlines. The caller holds c.mu.
-func (c *Client) watch(call *Call) {
-	heap.Push(&c.deadlines, call)
-	if c.alarmAt.IsZero() || call.deadline.Before(c.alarmAt) {
-		c.setAlarm(call.deadline)
+// watch makes expire run at the given deadline, or as soon after it as it may. The caller holds c.mu.
+func (c *Client) watch(deadline time.Time) {
+	if deadline.Before(c.restUntil) {
+		deadline = c.restUntil
 	}
-}
-
-// setAlarm makes expire run at the given time. The caller holds c.mu.
-func (c *Client) setAlarm(at time.Time) {
-	c.alarmAt = at
-	if c.alarm == nil {
-		c.alarm = time.AfterFunc(time.Until(at), c.expire)
+	if !c.alarmAt.IsZero() && !deadline.Before(c.alarmAt) {
 		return
 	}
-	c.alarm.Reset(time.Until(at))
+	c.alarmAt = deadline
+	if c.alarm == nil {
+		c.alarm = time.AfterFunc(time.Until(deadline), c.expire)
+		return
+	}
+	c.alarm.Reset(time.Until(deadline))
 }
 
 // expire finishes the calls whose deadline has passed.
 func (c *Client) expire() {
 	var late []*Call
 	c.mu.Lock()
-	for now := time.Now(); len(c.deadlines) > 0 && !c.deadlines[0].deadline.After(now); {
-		late = append(late, c.deadlines[0])
-		c.remove(c.deadlines[0])
-	}
-	c.alarmAt = (time.Time{})
-	if len(c.deadlines) > 0 {
-		c.setAlarm(c.deadlines[0].deadline)
+	now := time.Now()
+	c.alarmAt, c.restUntil = time.Time{}, now.Add(time.Duration(len(c.waiting))*sweepRest)
+	for _, call := range c.waiting {
+		switch {
+		case call.deadline.IsZero(): // its caller watches a context
+		case call.deadline.After(now):
+			c.watch(call.deadline)
+		default:
+			late = append(late, call)
+			c.remove(call)
+		}
 	}
 	c.mu.Unlock()
 	for _, call := range late {

@@ -20,14 +20,15 @@ func sendError(id txn.ID, err error) error {
 	return txn.AsError(err).With(errdetail.TxnID, id.String())
 }
 
-// notSubmitted and unknownOutcome return the errors of a caller that has stopped waiting. cause is the error of its context.
-func notSubmitted(cause error) error {
+// NotSubmitted returns the error of a caller that has stopped waiting before Start. cause is the error of its context.
+func NotSubmitted(cause error) error {
 	if errors.Is(cause, context.Canceled) {
 		return txn.Errorf(errcode.Cancelled, "the caller stopped waiting before the transaction was submitted")
 	}
 	return txn.Errorf(errcode.DeadlineExceeded, "the deadline passed before the transaction was submitted")
 }
 
+// unknownOutcome is like NotSubmitted for the time after Start.
 func unknownOutcome(cause error, id txn.ID) error {
 	code, what := errcode.DeadlineExceeded, "no response before the deadline"
 	if errors.Is(cause, context.Canceled) {

@@ -1,10 +1,7 @@
 package txnsubmit
 
 import (
-	"container/heap"
 	"context"
-	"maps"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -12,6 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/limit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -26,8 +24,13 @@ const (
 	// timerSlack is how late a turn may be given without postponing the next. The spacing can be far shorter than the
 	// precision of a timer.
 	timerSlack = 20 * time.Millisecond
-	// turnMemory is how long the gate remembers the last turn of a caller who is not waiting.
+	// turnMemory is the time without a turn after which a caller is a newcomer again.
 	turnMemory = 10 * time.Second
+	// allowance is the number of a newcomer's turns that cost nothing, if each write follows the turn of the one before.
+	allowance = 3
+	// regularPrice is the number of turns that pass, for each regular, between two turns of a regular who competes with
+	// newcomers. Together, the regulars thus get at least a quarter of the turns, and a crowd gets the rest.
+	regularPrice = 3
 	// maxYield is the longest that background work yields before each transaction. It then advances slowly instead of not
 	// at all, because requests may be waiting for an index to be rebuilt.
 	maxYield = 5 * time.Second
@@ -39,23 +42,33 @@ const (
 // from the client, and log a failure for each refused write.
 const noTurnMessage = "writes arrive faster than they can be stored, and this one got no turn; nothing was submitted, try again later"
 
-// flowGate spaces out new writes while the primary database is overloaded; see docs/design/storage.md#flow-control. The
-// next turn goes to the waiting caller whose last turn is the oldest, so the writes that time out are those of the callers
-// who write the most. The zero value delays nothing. It is safe for concurrent use.
+// FlowRefusals counts the writes that flow control has refused, by cause.
+type FlowRefusals struct {
+	// Timeout is for those that have waited in vain. The others were refused at once: Backlog because their caller's earlier
+	// writes would have taken all their time, and Full because too many writes were waiting.
+	Timeout, Backlog, Full uint64
+}
+
+// flowGate spaces out new writes while the primary database is overloaded; see docs/design/storage.md#flow-control.
+//
+// It is a fair queue with one place. The write that gets the place has its turn, and passes the place on when the next
+// turn is due. rankOf says who is next. It is safe for concurrent use.
 type flowGate struct {
 	// notice is the latest notice, or nil.
 	notice atomic.Pointer[flowNotice]
+	queue  limit.Queue[flowCallerID]
 
 	mu sync.Mutex
-	// callers has those who are waiting, or have had a turn lately. waiting has only the former.
-	callers map[flowCallerID]*flowCaller
-	waiting flowCallers
-	// held is the number of writes that are waiting.
-	held int
+	// callers has those who have arrived or had a turn lately. regulars counts those of them who have used up their allowance.
+	callers  map[flowCallerID]flowCaller
+	regulars int
+	// holder is the write that has had the last turn, until it has passed on the place.
+	holder *limit.Ticket[flowCallerID]
 	// lastTurn is when the last turn was due, and swept when callers were last forgotten.
 	lastTurn, swept time.Time
-	// timer gives the next turn. It is nil until a write has had to wait.
-	timer *time.Timer
+	// timer calls passPlace. It is nil until it is first needed.
+	timer    *time.Timer
+	refusals FlowRefusals
 }
 
 type flowNotice struct {
@@ -66,11 +79,12 @@ type flowNotice struct {
 type flowCallerID struct{ name, tenant string }
 
 type flowCaller struct {
-	// writes has a channel for each waiting write, oldest first. Closing it gives the write its turn.
-	writes []chan struct{}
-	// lastTurn is the time of the caller's last turn. For a newcomer it is turnMemory before its arrival.
+	// lastTurn is the arrival of a newcomer.
 	lastTurn time.Time
-	index    int // in flowGate.waiting, unless writes is empty
+	// rank starts as that arrival too, so a retry keeps its position. Each turn of a regular moves it back by its price.
+	rank time.Time
+	// turns counts up to allowance, which makes the caller a regular.
+	turns int
 }
 
 // set applies a notice.
@@ -79,12 +93,12 @@ func (g *flowGate) set(spacing time.Duration) {
 	g.notice.Store(&flowNotice{spacing: spacing, expires: now.Add(noticeLife)})
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.giveTurns(now) // the next one may be due sooner
+	g.passPlace(now) // the next turn may be due sooner
 	if now.Sub(g.swept) > turnMemory {
 		g.swept = now
-		maps.DeleteFunc(g.callers, func(_ flowCallerID, c *flowCaller) bool {
-			return len(c.writes) == 0 && now.Sub(c.lastTurn) > turnMemory
-		})
+		for id, c := range g.callers {
+			g.forgetIfIdle(id, c, now)
+		}
 	}
 }
 
@@ -105,133 +119,151 @@ func (g *flowGate) spacing() time.Duration {
 }
 
 // await blocks until a write of the caller has its turn, and reports whether it has. It gives up after patience, when ctx
-// ends, and at once if the wait is hopeless. At most limit writes wait at a time.
-func (g *flowGate) await(ctx context.Context, id flowCallerID, patience time.Duration, limit int) bool {
-	c, turn := g.join(id, patience, limit)
-	if turn == nil {
+// ends, and at once if the wait is hopeless. At most capacity writes wait at a time.
+func (g *flowGate) await(ctx context.Context, id flowCallerID, patience time.Duration, capacity int) bool {
+	arrived := time.Now()
+	ticket := g.join(id, patience, capacity)
+	if ticket == nil {
 		return false
 	}
-	timeout := time.NewTimer(patience)
-	defer timeout.Stop()
-	select {
-	case <-turn:
-		return true
-	case <-timeout.C:
-	case <-ctx.Done():
+	defer ticket.LeaveLine()
+	within, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	if ticket.AwaitTurn(within) == nil {
+		select {
+		case <-ticket.PlaceAsOf(g.rankOf(id, arrived)):
+			g.takeTurn(ticket, id, arrived)
+			return true
+		case <-within.Done():
+		}
 	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	i := slices.Index(c.writes, turn)
-	if i < 0 { // the turn has come meanwhile
-		return true
+	ticket.LeavePlace()
+	if ctx.Err() == nil {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		g.refusals.Timeout++
 	}
-	g.remove(c, i)
 	return false
 }
 
-// join queues a write, and returns the channel that announces its turn. The channel is nil if the write is refused.
-func (g *flowGate) join(id flowCallerID, patience time.Duration, limit int) (*flowCaller, chan struct{}) {
+// join queues a write, or returns nil to refuse it.
+func (g *flowGate) join(id flowCallerID, patience time.Duration, capacity int) *limit.Ticket[flowCallerID] {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	now := time.Now()
-	c := g.callers[id]
-	if c == nil {
-		c = &flowCaller{lastTurn: now.Add(-turnMemory)}
+	switch ahead := g.queue.Len(id); {
+	case time.Duration(ahead)*g.spacing() >= patience:
+		g.refusals.Backlog++
+	case ahead >= 8*(capacity-g.queue.Total()): // no caller may take the last places from those who have none
+		g.refusals.Full++
+	default:
+		return g.queue.Join(id)
 	}
-	ahead := len(c.writes)
-	hopeless := time.Duration(ahead)*g.spacing() >= patience
-	crowding := ahead >= 8*(limit-g.held) // no caller may take the last places from those who have none
-	if hopeless || crowding {
-		return nil, nil
+	return nil
+}
+
+// rankOf returns the time as of which a caller's first waiting write asks for the place.
+func (g *flowGate) rankOf(id flowCallerID, arrived time.Time) time.Time {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	c, known := g.callers[id]
+	if !known || g.forgetIfIdle(id, c, arrived) {
+		c = flowCaller{lastTurn: arrived, rank: arrived}
+		g.callers[id] = c
 	}
-	if g.callers == nil {
-		g.callers = map[flowCallerID]*flowCaller{}
+	if c.turns > 0 && c.turns < allowance { // it goes before all others, so that a payment can follow its reservation
+		return arrived.Add(-time.Hour)
+	}
+	return c.rank
+}
+
+// forgetIfIdle forgets a caller after turnMemory, and reports whether it has. g.mu must be held.
+func (g *flowGate) forgetIfIdle(id flowCallerID, c flowCaller, now time.Time) bool {
+	if now.Sub(c.lastTurn) <= turnMemory {
+		return false
+	}
+	delete(g.callers, id)
+	if c.turns == allowance {
+		g.regulars--
+	}
+	return true
+}
+
+// takeTurn charges the caller whose write has got the place, and keeps the place until the next turn is due.
+func (g *flowGate) takeTurn(ticket *limit.Ticket[flowCallerID], id flowCallerID, arrived time.Time) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	now, spacing := time.Now(), g.spacing()
+	c := g.callers[id] // zero if it has just been forgotten
+	if c.turns < allowance {
+		c.turns++
+		// Whoever sends a write without waiting for the last one is not finishing something, and gets no head start.
+		if sendsAhead := g.queue.Len(id) > 1 || arrived.Before(c.lastTurn); sendsAhead {
+			c.turns = allowance
+		}
+		if c.turns == allowance {
+			g.regulars++
+		}
+	}
+	front := now
+	if next := g.queue.Next(); !next.IsZero() && next.Before(now) {
+		front = next
+	}
+	c.lastTurn, c.rank = now, later(later(c.rank, front), now.Add(-turnMemory))
+	if c.turns == allowance {
+		// With the limit, a caller who has slowed down soon ranks by its last turn again.
+		c.rank = now.Add(min(c.rank.Sub(now)+regularPrice*time.Duration(g.regulars)*spacing, 2*turnMemory))
 	}
 	g.callers[id] = c
-	turn := make(chan struct{})
-	c.writes = append(c.writes, turn)
-	g.held++
-	if ahead == 0 {
-		heap.Push(&g.waiting, c)
+
+	g.lastTurn = later(g.lastTurn.Add(spacing), now.Add(-timerSlack)) // unused turns are not saved up
+	if g.lastTurn.After(now) {                                        // the spacing has grown since the place was passed on
+		g.lastTurn = now
 	}
-	g.giveTurns(now)
-	return c, turn
+	g.holder = ticket
+	g.passPlace(now)
 }
 
-// remove takes the caller's write at index i out of the queue. g.mu must be held.
-func (g *flowGate) remove(c *flowCaller, i int) {
-	c.writes = slices.Delete(c.writes, i, i+1)
-	g.held--
-	if len(c.writes) == 0 {
-		heap.Remove(&g.waiting, c.index)
+func later(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
 	}
+	return b
 }
 
-// giveTurns releases the writes that are due, and sets the timer for the next. g.mu must be held.
-func (g *flowGate) giveTurns(now time.Time) {
-	spacing := g.spacing()
-	for len(g.waiting) > 0 {
-		due := g.lastTurn.Add(spacing)
-		if due.After(now) {
-			g.wakeAfter(min(due.Sub(now), g.notice.Load().expires.Sub(now)))
-			return
-		}
-		g.lastTurn = due
-		if now.Sub(due) > timerSlack { // unused turns are not saved up
-			g.lastTurn = now.Add(-timerSlack)
-		}
-		c := g.waiting[0]
-		c.lastTurn = now
-		heap.Fix(&g.waiting, 0)
-		close(c.writes[0])
-		g.remove(c, 0)
-	}
-}
-
-// wakeAfter sets the timer. g.mu must be held.
-func (g *flowGate) wakeAfter(d time.Duration) {
-	if g.timer != nil {
-		g.timer.Reset(d)
+// passPlace passes the place on if the next turn is due, and otherwise sets the timer. g.mu must be held.
+func (g *flowGate) passPlace(now time.Time) {
+	if g.holder == nil {
 		return
 	}
-	g.timer = time.AfterFunc(d, func() {
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		g.giveTurns(time.Now())
-	})
+	wait := min(g.lastTurn.Add(g.spacing()).Sub(now), g.notice.Load().expires.Sub(now))
+	switch {
+	case wait <= 0:
+		g.holder.LeavePlace()
+		g.holder = nil
+	case g.timer != nil:
+		g.timer.Reset(wait)
+	default:
+		g.timer = time.AfterFunc(wait, func() {
+			g.mu.Lock()
+			defer g.mu.Unlock()
+			g.passPlace(time.Now())
+		})
+	}
 }
 
-// flowCallers is a heap whose first caller has the oldest last turn.
-type flowCallers []*flowCaller
-
-func (h flowCallers) Len() int           { return len(h) }
-func (h flowCallers) Less(i, j int) bool { return h[i].lastTurn.Before(h[j].lastTurn) }
-
-func (h flowCallers) Swap(i, j int) {
-	h[i], h[j] = h[j], h[i]
-	h[i].index = i
-	h[j].index = j
+// FlowRefusals returns the number of writes that flow control has refused so far.
+func (c *Client) FlowRefusals() FlowRefusals {
+	c.flow.mu.Lock()
+	defer c.flow.mu.Unlock()
+	return c.flow.refusals
 }
 
-func (h *flowCallers) Push(x any) {
-	c := x.(*flowCaller)
-	c.index = len(*h)
-	*h = append(*h, c)
-}
-
-func (h *flowCallers) Pop() any {
-	last := len(*h) - 1
-	c := (*h)[last]
-	*h = slices.Delete(*h, last, last+1)
-	return c
-}
-
-// DelaysWrites reports whether Run and its variants currently delay the transactions that write. Start never waits, so
-// its callers must use Run for those.
+// DelaysWrites reports whether flow control currently delays the transactions that write.
 func (c *Client) DelaysWrites() bool { return c.flow.spacing() > 0 }
 
-// delayWrite blocks for as long as flow control demands. It returns an error if the write must not be submitted.
-func (c *Client) delayWrite(ctx context.Context) error {
+// AwaitTurn blocks for as long as flow control demands. It returns an error if the write must not be submitted. Run and
+// its variants call it. Start never waits, so its callers must call it first.
+func (c *Client) AwaitTurn(ctx context.Context) error {
 	if !c.DelaysWrites() {
 		return nil
 	}
@@ -244,12 +276,12 @@ func (c *Client) delayWrite(ctx context.Context) error {
 	// The origin also names the client if it is anonymous, or if a method runs the transaction without its caller.
 	_, from := txnctx.OriginOf(ctx)
 	id := flowCallerID{name: from, tenant: txnctx.CallerOf(ctx).Tenant}
-	limit := max(c.cfg.Capacity/2, 1) // the other half of the edge is left to reads
+	capacity := max(c.cfg.Capacity/2, 1) // the other half of the edge is left to reads
 	switch {
-	case c.flow.await(ctx, id, patience, limit):
+	case c.flow.await(ctx, id, patience, capacity):
 		return nil
 	case ctx.Err() != nil:
-		return notSubmitted(ctx.Err())
+		return NotSubmitted(ctx.Err())
 	}
 	return txn.Errorf(errcode.ResourceExhausted, noTurnMessage)
 }
@@ -264,7 +296,7 @@ type background struct{ *Client }
 func (b background) Run(ctx context.Context, s txn.Step) (*txn.Result, error) {
 	for end := time.Now().Add(maxYield); !s.ReadOnly() && b.flow.current() != nil && time.Now().Before(end); {
 		if err := supervise.Sleep(ctx, yieldInterval); err != nil {
-			return nil, notSubmitted(err)
+			return nil, NotSubmitted(err)
 		}
 	}
 	_, hasDeadline := ctx.Deadline()
@@ -276,7 +308,7 @@ func (b background) Run(ctx context.Context, s txn.Step) (*txn.Result, error) {
 			return result, err
 		}
 		if err := supervise.Sleep(ctx, yieldInterval); err != nil {
-			return nil, notSubmitted(err)
+			return nil, NotSubmitted(err)
 		}
 	}
 }

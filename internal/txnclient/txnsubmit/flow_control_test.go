@@ -85,8 +85,8 @@ func TestFlowControlRefusesWriteBeforeItsDeadline(t *testing.T) {
 		if told, id := txnstate.Redact(err); id != "" || !strings.Contains(told.Message, "got no turn") {
 			t.Errorf("the client is told %q, want the reason and no error ID", told)
 		}
-		if len(log.sent) != 1 {
-			t.Errorf("%d transactions were submitted, want 1", len(log.sent))
+		if len(log.sent) != 1 || c.FlowRefusals() != (FlowRefusals{Timeout: 1}) {
+			t.Errorf("%d transactions were submitted, want 1; the refusals are %+v", len(log.sent), c.FlowRefusals())
 		}
 	})
 }
@@ -123,7 +123,42 @@ func (a *arrivals) send(t *testing.T, c *Client, caller string, interval, lastin
 	}
 }
 
-// In a crowd, each user's last turn is older than that of an index build, which would take a refusal for a fault of its batch.
+// Newcomers arrive 2.5 times as fast as they get turns, and each one who gets a reservation pays a second later. A backend makes
+// one write after the other meanwhile.
+func TestPaymentFollowsItsReservation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const lasting, spacing, interval = time.Minute, 50 * time.Millisecond, 20 * time.Millisecond
+		c, _ := newDelayedClient(t, 4096, spacing, 2*lasting)
+		var reservations, payments, backend arrivals
+		var callers sync.WaitGroup
+		for i := range lasting / interval {
+			callers.Go(func() {
+				var own arrivals
+				name, wait := fmt.Sprint("user", int(i)), (i+1)*interval
+				own.send(t, c, name, wait, wait)
+				reservations.mu.Lock()
+				reservations.admitted += own.admitted
+				reservations.mu.Unlock()
+				if own.admitted > 0 {
+					payments.send(t, c, name, time.Second, time.Second)
+				}
+			})
+		}
+		for end := time.Now().Add(lasting); time.Now().Before(end); {
+			backend.send(t, c, "backend", time.Millisecond, time.Millisecond)
+		}
+		callers.Wait()
+		t.Logf("reservations: %d; payments: %+v; backend: %+v", reservations.admitted, &payments, &backend)
+		if payments.refused > 0 || payments.slowest > 10*spacing {
+			t.Error("want every payment to be admitted within a few turns")
+		}
+		if turns := int(lasting / spacing); backend.admitted < turns/10 || reservations.admitted < turns/3 {
+			t.Errorf("want a tenth of the %d turns for the backend, and a third for reservations", turns)
+		}
+	})
+}
+
+// An index build would take a refusal for a fault of its batch.
 func TestBackgroundWorkOutwaitsACrowd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const lasting = time.Minute
@@ -175,6 +210,9 @@ func TestFlowControlRefusesThoseWhoWriteTheMost(t *testing.T) {
 				if bystander.refused > 0 || heavy.refused == 0 || max(heavy.slowest, bystander.slowest) > maxQueueTime {
 					t.Errorf("the bystander has %+v, and the others %+v", &bystander, &heavy)
 				}
+				if r := client.FlowRefusals(); int(r.Timeout+r.Backlog+r.Full) != heavy.refused+bystander.refused {
+					t.Errorf("the refusals are counted as %+v", r)
+				}
 				least, most := int(lasting/c.spacing)*95/100, int((lasting+maxQueueTime+timerSlack)/c.spacing)+1
 				if got := heavy.admitted + bystander.admitted; got < least || got > most {
 					t.Errorf("%d writes were admitted, want %d to %d", got, least, most)
@@ -190,17 +228,18 @@ func TestFlowControlLeavesHalfOfTheEdgeToReads(t *testing.T) {
 		var all arrivals
 		var callers sync.WaitGroup
 		for i := range 10 {
-			callers.Go(func() { all.send(t, c, fmt.Sprint("user:", i), time.Second, time.Second) })
+			delay := time.Second + time.Duration(i)*time.Millisecond
+			callers.Go(func() { all.send(t, c, fmt.Sprint("user:", i), delay, delay) })
 		}
 		callers.Wait()
-		if all.admitted != 5 { // one at once, and four that have waited
-			t.Errorf("%d writes were admitted, want 5", all.admitted)
+		if all.admitted != 5 || c.FlowRefusals() != (FlowRefusals{Full: 5}) { // one at once, and four that have waited
+			t.Errorf("%d writes were admitted, want 5; the refusals are %+v", all.admitted, c.FlowRefusals())
 		}
 		time.Sleep(3 * turnMemory)
 		c.flow.mu.Lock()
 		defer c.flow.mu.Unlock()
-		if len(c.flow.callers) > 0 || c.flow.held > 0 {
-			t.Errorf("the gate still has %d callers and %d writes", len(c.flow.callers), c.flow.held)
+		if len(c.flow.callers) > 0 || c.flow.queue.Total() > 0 {
+			t.Errorf("the gate still has %d callers and %d writes", len(c.flow.callers), c.flow.queue.Total())
 		}
 	})
 }

@@ -116,7 +116,7 @@ func (b *blockedCall) received() *rkcyv1.Response {
 // await starts the transaction of s as the call b, and returns its outcome. Both results are nil if w ends the wait first.
 func (c *Client) await(ctx context.Context, b *blockedCall, s txn.Step, w waitMode) (*txn.Result, error) {
 	if !s.ReadOnly() && !w.rollBack {
-		if err := c.delayWrite(ctx); err != nil {
+		if err := c.AwaitTurn(ctx); err != nil {
 			return nil, err
 		}
 	}
@@ -184,7 +184,7 @@ func (b *blockedCall) awaitSent(ctx context.Context) error {
 // longer, so that the processor's response to an expired transaction arrives before the caller gives up.
 func (c *Client) timeouts(ctx context.Context, s txn.Step, w waitMode) (timeout, patience time.Duration, _ error) {
 	if ctx.Err() != nil {
-		return 0, 0, notSubmitted(ctx.Err())
+		return 0, 0, NotSubmitted(ctx.Err())
 	}
 	deadline, ok := ctx.Deadline()
 	if !ok {

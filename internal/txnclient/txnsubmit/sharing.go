@@ -97,7 +97,7 @@ func (c *Client) readKeyOf(r *Request, t *rkcyv1.Transaction) readKey {
 	call := t.GetCall()
 	// Only a read whose caller waits, and that has no idempotency key, asks again. A single command costs no more than sharing it.
 	isPlainRead := t.GetReplyTo().GetAsksAgain() && call.GetFunction() != "" && !txnstate.IsLive(t) && !t.GetExplain()
-	mayShare := c.cfg.ShareReads && !r.Unshared && !failpoint.Off(failpoint.SharedRuns)
+	mayShare := c.cfg.ShareReads && !r.Unshared && r.Submitted == nil && !failpoint.Off(failpoint.SharedRuns)
 	if !mayShare || !isPlainRead || call.GetPrecondition() != nil || len(call.GetPayload()) > maxSharedPayload {
 		return readKey{}
 	}

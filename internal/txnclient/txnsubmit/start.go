@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"strconv"
+	"sync"
 	"time"
 	"unicode/utf8"
 
@@ -33,6 +34,9 @@ type Request struct {
 	Fingerprint [txnctx.FingerprintBytes]byte
 	// Unshared gives a read a run of its own.
 	Unshared bool
+	// Submitted, if not nil, is called once the transaction is in the log, and before a response is passed on. If the call
+	// ends without a response, it may come later or never. It must not block.
+	Submitted func(txn.ID)
 
 	// Run and its variants watch a context, and set these fields in place of Deadline and Key.
 	timeout time.Duration
@@ -45,7 +49,7 @@ type Waiter interface {
 	Finished(result txn.Result, err error)
 }
 
-// Call is a transaction that awaits its response. A Call must not be copied or reused.
+// Call is a transaction that awaits its response. A Call must not be copied, and only if it is Reusable may it be reused.
 type Call struct {
 	client *Client
 	id     txn.ID
@@ -54,7 +58,8 @@ type Call struct {
 	// blocked is the enclosing struct if the caller blocks, and otherwise nil.
 	blocked  *blockedCall
 	deadline time.Time // zero if the caller blocks
-	index    int       // in Client.deadlines
+	// submitted, if not nil, calls Request.Submitted the first time.
+	submitted func()
 	// signature is zero unless the transaction writes and has an idempotency key.
 	signature txnctx.Signature
 	repeats   repeats
@@ -63,10 +68,17 @@ type Call struct {
 	concealed txnctx.ConcealedFunc
 }
 
+// Reusable reports whether the client forgets a started call when it passes on its outcome. Others are still known to
+// a timer, a shared run or the queue.
+func (call *Call) Reusable() bool {
+	return call.blocked == nil && call.submitted == nil && call.repeats.request == nil
+}
+
 // firstVisit is a request with the parts of its visit, in one allocation. It is never reused, because a worker may still
 // read it after the call has finished.
 type firstVisit struct {
 	txnstate.Request
+	client      *Client
 	txn         rkcyv1.Transaction
 	step        rkcyv1.Step
 	replyTo     rkcyv1.ReplyTo
@@ -81,7 +93,7 @@ type firstVisit struct {
 // Start queues a transaction, which the next Flush sends. Unless Start returns an error, w receives the outcome, possibly
 // before Start returns. ctx carries the trace. The caller may change r and what it refers to afterwards.
 func (c *Client) Start(ctx context.Context, call *Call, r *Request, w Waiter) error {
-	f := &firstVisit{id: txn.NewID()}
+	f := &firstVisit{client: c, id: txn.NewID()}
 	if err := c.build(ctx, f, r); err != nil {
 		return err
 	}
@@ -100,6 +112,13 @@ func (c *Client) Start(ctx context.Context, call *Call, r *Request, w Waiter) er
 	if f.replyTo.GetAsksAgain() {
 		call.repeats.request = &f.Request
 	}
+	if submitted := r.Submitted; submitted != nil {
+		call.submitted = sync.OnceFunc(func() { submitted(f.id) })
+	}
+	var receipt Receipt = call
+	if call.Reusable() {
+		receipt = f
+	}
 	if r.mode.rollBack {
 		call.blocked.txn = f.txn.CloneVT()
 	}
@@ -109,7 +128,7 @@ func (c *Client) Start(ctx context.Context, call *Call, r *Request, w Waiter) er
 		}
 	}
 	if !call.sharing.held {
-		c.cfg.Queue.Add(ctx, &f.Request, call)
+		c.cfg.Queue.Add(ctx, &f.Request, receipt)
 	}
 	return nil
 }
@@ -121,7 +140,7 @@ func (c *Client) build(ctx context.Context, f *firstVisit, r *Request) error {
 		timeout = txnstate.TimeoutWithin(time.Until(r.Deadline))
 	}
 	if timeout <= 0 {
-		return notSubmitted(context.DeadlineExceeded)
+		return NotSubmitted(context.DeadlineExceeded)
 	}
 	t := &f.txn
 	t.Id = f.id[:]
@@ -225,8 +244,25 @@ func writes(t *rkcyv1.Transaction) bool { return t.GetCall().GetAccess() != rkcy
 // Flush sends the transactions that Start has queued.
 func (c *Client) Flush() { c.cfg.Queue.Flush() }
 
+// Sent implements Receipt for a reusable call, which may belong to another transaction by now.
+func (f *firstVisit) Sent(err error) {
+	if err != nil {
+		f.client.fail(f.id, sendError(f.id, err))
+	}
+}
+
+// confirm notes that the transaction of a call is in the log.
+func (call *Call) confirm() {
+	if call.submitted != nil {
+		call.submitted()
+	}
+}
+
 // Sent implements Receipt.
 func (call *Call) Sent(err error) {
+	if err == nil {
+		call.confirm()
+	}
 	// The pause begins only now. A read that is still queued for an overloaded worker must not be queued again.
 	if err == nil && call.repeats.request != nil {
 		call.client.askAgainLater(call)
@@ -234,17 +270,17 @@ func (call *Call) Sent(err error) {
 	if call.blocked != nil && !call.sharing.held {
 		call.blocked.sent <- err
 	} else if err != nil {
-		call.fail(sendError(call.id, err))
+		call.client.fail(call.id, sendError(call.id, err))
 	}
 }
 
 // Abandon finishes a call that Start has accepted with an unknown outcome, unless it has already finished. cause is
 // context.Canceled or context.DeadlineExceeded.
-func (call *Call) Abandon(cause error) { call.fail(unknownOutcome(cause, call.id)) }
+func (call *Call) Abandon(cause error) { call.client.fail(call.id, unknownOutcome(cause, call.id)) }
 
-// fail finishes a call with err, unless it has already finished.
-func (call *Call) fail(err error) {
-	if waiting := call.client.take(call.id); waiting != nil {
+// fail finishes the call of a transaction with err, unless it has already finished.
+func (c *Client) fail(id txn.ID, err error) {
+	if call := c.take(id); call != nil {
 		call.waiter.Finished(txn.Result{}, err)
 	}
 }
