@@ -36,7 +36,9 @@ type Entry struct {
 type HotKeys struct {
 	// entries holds the summaries. An entry whose count is 0 is free.
 	entries [buckets][ways]Entry
-	total   int
+	// hashes has the hashes of their keys. Comparing those first saves reading old keys, which have left the CPU's caches.
+	hashes [buckets][ways]uint64
+	total  int
 }
 
 // Add records one occurrence of k, and returns its new count. It does not allocate.
@@ -45,19 +47,20 @@ func (s *HotKeys) Add(k Key) int {
 		s.Decay()
 	}
 	s.total++
-	bucket := &s.entries[k.hash()%buckets]
-	var free *Entry
+	hash := k.hash()
+	bucket, hashes := &s.entries[hash%buckets], &s.hashes[hash%buckets]
+	free := -1
 	for i := range bucket {
 		switch e := &bucket[i]; {
 		case e.Count == 0:
-			free = e
-		case e.Key == k:
+			free = i
+		case hashes[i] == hash && e.Key == k:
 			e.Count++
 			return e.Count
 		}
 	}
-	if free != nil {
-		*free = Entry{k, 1}
+	if free >= 0 {
+		bucket[free], hashes[free] = Entry{k, 1}, hash
 		return 1
 	}
 	for i := range bucket {
