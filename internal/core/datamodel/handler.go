@@ -8,6 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/handlerctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -52,7 +53,7 @@ func (s *Concern) call(
 		after = private
 	}
 	if err == nil && s.Definition.Fit != nil {
-		err = s.Definition.Fit(ctx.EffectiveTime(), after)
+		err = s.Definition.Fit((*handlerctx.Context)(ctx).Inputs().Effective, after)
 	}
 	if err == nil && !txnstate.Undoing(v) { // a compensation restores what was there
 		err = s.checkFinite(stored, after)

@@ -166,7 +166,7 @@ func (r *run) mayLock(e *entry, s *rkcyv1.Step, write bool) bool {
 	// A transaction that already has access to an instance is ahead of its waiters.
 	admitted := e.Committed != nil || r.isTarget(s)
 	switch {
-	case !admitted && (p.site.Cancelled(r.v) || r.postpones(s)):
+	case !admitted && (len(p.cancels.order) > 0 && p.site.Cancelled(r.v) || r.v.GetHotHints() > 0 && r.postpones(s)):
 		// A call in passing skips admit, so it would miss a cancellation that only p has seen. Leaving it outstanding sends
 		// the visit there, to be rejected. A hot instance is left for last, so that it need not be locked.
 		return false
@@ -196,7 +196,9 @@ func (r *run) open(e *entry, s *rkcyv1.Step) bool {
 	}
 	e.visit = r.v.GetVisit() + r.visits()
 	// A transaction that returns to an instance must see its own writes, which its earlier visit has left in the lock.
-	e.lock = p.locks.Find(txnstate.AgeOf(r.v), e.key)
+	if p.locks.Holders() > 0 {
+		e.lock = p.locks.Find(txnstate.AgeOf(r.v), e.key)
+	}
 	if e.lock != nil { // it may have scheduled calls without changing the value, and then has no intent
 		e.Calls = e.lock.Change.GetCalls()
 		if intent := e.lock.Intent(); intent != nil {

@@ -113,7 +113,7 @@ func (o *output) addDeadLetter(p *partition, letter *rkcyv1.DeadLetter) {
 		letter.Value = nil
 		letter.Reason += fmt.Sprintf(" (its %d bytes are omitted here; read them from the process topic)", n)
 	}
-	o.effects.Messages = append(o.effects.Messages, o.newRecord(p.concern.Topics.DeadLetter, 0, letter.GetKey(), marshal(letter)))
+	o.emit(&o.effects.Messages, p.concern.Topics.DeadLetter, 0, letter.GetKey(), marshal(letter))
 }
 
 // beginAttempt reports whether the code of a visit may run now. If so, crashTracker.endAttempt must follow.

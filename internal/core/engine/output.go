@@ -96,13 +96,15 @@ func (o *output) finish() Effects {
 	return done
 }
 
-// newRecord returns a record of the batch, and counts its size.
-func (o *output) newRecord(topic string, partition int32, key, value []byte) logrecord.Record {
-	r := logrecord.Record{Topic: topic, Partition: partition, Key: key, Value: value}
+// emit adds a record to a list of the batch, and counts its size. The result is valid until the list changes.
+func (o *output) emit(to *[]logrecord.Record, topic string, partition int32, key, value []byte) *logrecord.Record {
+	*to = append(*to, logrecord.Record{})
+	r := &(*to)[len(*to)-1]
+	r.Topic, r.Partition, r.Key, r.Value = topic, partition, key, value
 	if o.hasRoom(0) { // otherwise omit trace headers: they can be long, and a visit can emit thousands of records
 		r.Headers = o.origin.Headers()
 	}
-	o.count(&r)
+	o.count(r)
 	return r
 }
 
@@ -122,9 +124,8 @@ func (o *output) send(topic string, partition int32, key []byte, r *rkcyv1.Proce
 	if failpoint.Dropped(topic, r) { // a fault test simulates brokers that lose the message
 		return
 	}
-	m := o.newRecord(topic, partition, key, o.use(codec.Append(o.spare(), r)))
+	m := o.emit(&o.effects.Messages, topic, partition, key, o.use(codec.Append(o.spare(), r)))
 	m.Aggregatable = true
-	o.effects.Messages = append(o.effects.Messages, m)
 }
 
 // sendVisit sends a visit through the log.
@@ -157,9 +158,8 @@ func (o *output) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, calls []*rkcyv1.S
 	w.Fixed64(responseEdge, to.GetEdge())
 	value := o.use(o.appendCalls(w.Bytes, calls, complete), nil)
 	o.replied.response, o.replied.raw = r, value[:shared]
-	response := o.newRecord(o.env.cfg.ResponseTopic, 0, r.GetTxnId(), value)
+	response := o.emit(&o.effects.Responses, o.env.cfg.ResponseTopic, 0, r.GetTxnId(), value)
 	response.Aggregatable = true
-	o.effects.Responses = append(o.effects.Responses, response)
 	o.effects.Replies = append(o.effects.Replies, txnstate.Reply{Edge: to.GetEdge(), Value: value})
 }
 
@@ -202,9 +202,8 @@ func (o *output) write(p *partition, change *rkcyv1.Change, cutNumber uint64) {
 	// The record's key and value share one piece of the batch's memory, so a change allocates nothing.
 	n := len(change.GetKey())
 	both := o.effects.keep(codec.AppendTrusted(append(o.effects.spare(), change.GetKey()...), change))
-	r := o.newRecord(p.concern.Topics.Storage, p.tp.Partition, both[:n:n], both[n:])
+	r := o.emit(&o.effects.Changes, p.concern.Topics.Storage, p.tp.Partition, both[:n:n], both[n:])
 	r.Sequence = p.changes
-	o.effects.Changes = append(o.effects.Changes, r)
 }
 
 // updateLock records a new or changed lock.

@@ -121,9 +121,8 @@ func (o *output) emitInternal(p *partition, change *rkcyv1.Change) {
 	// No database can apply the record until all workers have closed its cut number, so the next report asks for that.
 	p.touched, o.reports.wanted = true, o.cutNumber+1
 	value := serialized(codec.Append(nil, change))
-	r := o.newRecord(p.concern.Topics.Storage, p.tp.Partition, internalKey(), value)
+	r := o.emit(&o.effects.Changes, p.concern.Topics.Storage, p.tp.Partition, internalKey(), value)
 	r.Sequence = p.changes
-	o.effects.Changes = append(o.effects.Changes, r)
 }
 
 // internalKey returns the Kafka key for an internal storage record, which holds idempotency records or

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -42,6 +43,31 @@ func TestPlainReadsSkipTheHandlerAndTakeNoLock(t *testing.T) {
 	}
 	if after := x.stats("alpha"); after.Visits-before.Visits != 2 || after.Cache.Hits-before.Cache.Hits != 2 {
 		t.Errorf("got %d visits and %d hits, want 2 of each", after.Visits-before.Visits, after.Cache.Hits-before.Cache.Hits)
+	}
+}
+
+func TestPlainReadSeesTheWritesOfItsTransaction(t *testing.T) {
+	x := newTable(t)
+	x.create("alpha/k0", "beta/k0")
+	var seen []int
+	s := x.submitCall(request{}, x.function(func(tx txn.Tx) (proto.Message, error) {
+		seen = nil
+		// The last read finds the write in the lock of the first visit.
+		for _, line := range []string{"alpha/k0 read", "alpha/k0 Append", "alpha/k0 read", "beta/k0 read", "alpha/k0 read"} {
+			l, err := txn.Call(tx, parseLine(tx.ID(), line)).Get()
+			if err != nil {
+				return nil, err
+			}
+			if line == "alpha/k0 read" {
+				seen = append(seen, len(l.GetPaths()))
+			}
+		}
+		return &list{}, nil
+	}).Step)
+	x.rest()
+	wantCode(t, s, 0)
+	if want := []int{1, 2, 2}; !slices.Equal(seen, want) {
+		t.Errorf("the reads have seen %v writes, want %v", seen, want)
 	}
 }
 

@@ -1,7 +1,6 @@
 package txnstate
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -36,7 +35,11 @@ func IsWaiting(v *rkcyv1.Visit) bool { return !Undoing(v) && SagaStep(v).GetWait
 // EffectiveTimeMs returns the time that the unit of v sees, in Unix ms. It is never before a time that the function of a
 // saga has seen, which a worker with another clock may have recorded.
 func EffectiveTimeMs(v *rkcyv1.Visit) int64 {
-	return max(cmp.Or(v.GetTimeMs(), v.GetTxn().GetEffectiveTimeMs()), v.GetSaga().GetStartMs(), v.GetSaga().GetTimeMs())
+	ms := v.GetTimeMs()
+	if ms == 0 {
+		ms = v.GetTxn().GetEffectiveTimeMs()
+	}
+	return max(ms, v.GetSaga().GetStartMs(), v.GetSaga().GetTimeMs())
 }
 
 // SagaStep returns the step at the position of a saga, or nil.

@@ -95,8 +95,7 @@ func (a *Arena) encodeStep(out *rkcyv1.Step, s *txn.Step, saga, keepUnknown bool
 
 func checkStep(out *rkcyv1.Step, s *txn.Step, saga bool) error {
 	switch n := len(s.Precondition.GetVersions()) + len(s.Precondition.GetOtherThan()); {
-	case !utf8.ValidString(s.Function) || !utf8.ValidString(s.Concern) || !utf8.ValidString(s.Command) ||
-		!utf8.ValidString(out.GetCompensation()):
+	case !isValidName(s.Function) || !isValidName(s.Concern) || !isValidName(s.Command) || !isValidName(out.GetCompensation()):
 		return errors.New("a name in the step is not valid UTF-8")
 	case n > txnlimit.MaxPreconditionVersions:
 		return fmt.Errorf("the precondition lists %d versions; at most %d are allowed", n, txnlimit.MaxPreconditionVersions)
@@ -125,6 +124,16 @@ func checkStep(out *rkcyv1.Step, s *txn.Step, saga bool) error {
 		return errors.New("a step cannot call both a function and a command")
 	}
 	return nil
+}
+
+// isValidName is utf8.ValidString, which costs several times as much for the short or empty ASCII names of every call.
+func isValidName(name string) bool {
+	for i := range len(name) {
+		if name[i] >= utf8.RuneSelf {
+			return utf8.ValidString(name)
+		}
+	}
+	return true
 }
 
 func (a *Arena) encodePayload(m proto.Message, keepUnknown bool) (encoded proto.Message, raw []byte, _ error) {

@@ -47,3 +47,18 @@ func TestKeyRunsAtMostOnce(t *testing.T) {
 		t.Error("a second Begin violates no invariant")
 	}
 }
+
+func TestNewestRecordIsListedLikeTheOthers(t *testing.T) {
+	r := NewRunning(logrecord.TopicPartition{}, statelog.New(logrecord.TopicPartition{}))
+	begin := func(key string) { r.Begin(&rkcyv1.IdempotencyRecord{Key: key}, DigestOf(key)) }
+	begin("a")
+	begin("b")
+	if n := len(slices.Collect(r.AllAwaited())); n != 2 {
+		t.Errorf("%d records are awaited, want 2", n)
+	}
+	begin("c")
+	r.End("b")
+	if keys := r.Keys(); !slices.Equal(keys, []string{"a", "c"}) {
+		t.Errorf("the keys are %q, want a and c", keys)
+	}
+}
