@@ -2,8 +2,9 @@
 //
 // A run starts at the top of the function. A call that is already recorded returns its recorded result, and any
 // other call is passed to a Host, which may run it at once. If the function needs a result that does not exist
-// yet, the run is suspended: every later operation fails, and the function's own outcome is ignored. No goroutine
-// is kept, so the recorded calls are all the state that a transaction has. See docs/design/transactions.md.
+// yet, the run is suspended: every later operation fails, and the function's own outcome is ignored. The recorded
+// calls are thus all the state that a transaction has, and a Coroutine only saves the time of replaying them. See
+// docs/design/transactions.md.
 //
 // The package is deterministic, and must not depend on the engine.
 package txnfunc
@@ -87,7 +88,7 @@ type State int
 const (
 	// Returned means that the function has returned a result, and all its calls have run.
 	Returned State = iota
-	// Suspended means that calls are outstanding. The function must run again once they have results.
+	// Suspended means that calls are outstanding. The function must run again, or continue, once they have results.
 	Suspended
 	// Waiting means that the last step of a saga has read an instance that is not ready.
 	Waiting
@@ -120,8 +121,14 @@ type Outcome struct {
 
 // Run runs the function that v's unit calls (see txnstate.Unit), and replays the calls recorded in v. It passes new
 // calls to host. The unit must be the call of a function.
-func (s Set) Run(v *rkcyv1.Visit, host Host) Outcome {
-	t := &tx{txn: v.GetTxn(), call: txnstate.Unit(v), host: host, startMs: txnstate.EffectiveTimeMs(v), tracker: txnstate.TrackerOf(v)}
+func (s Set) Run(v *rkcyv1.Visit, host Host) Outcome { return s.runUnit(unitTx(v, host)) }
+
+// unitTx returns the Tx for the function of v's unit.
+func unitTx(v *rkcyv1.Visit, host Host) *tx {
+	t := &tx{
+		visit: v, txn: v.GetTxn(), call: txnstate.Unit(v), host: host, startMs: txnstate.EffectiveTimeMs(v),
+		tracker: txnstate.TrackerOf(v),
+	}
 	if saga := v.GetSaga(); saga != nil { // each step and each compensation has its own keys and random numbers
 		t.scope = 2*saga.GetPosition() + 1
 		if txnstate.Undoing(v) {
@@ -131,6 +138,11 @@ func (s Set) Run(v *rkcyv1.Visit, host Host) Outcome {
 	if lender, ok := host.(arenaHost); ok {
 		t.arena = lender.Arena()
 	}
+	return t
+}
+
+func (s Set) runUnit(t *tx) Outcome {
+	v := t.visit
 	replay := len(v.GetSteps()) > 0
 	t.remember(v.GetSteps())
 	out := s.run(t)
@@ -148,14 +160,19 @@ func (s Set) Run(v *rkcyv1.Visit, host Host) Outcome {
 }
 
 // RunSaga runs the function of a saga against its completed steps.
-func (s Set) RunSaga(v *rkcyv1.Visit) Outcome {
-	saga, call := v.GetSaga(), v.GetTxn().GetCall()
-	t := &tx{
-		txn: v.GetTxn(), call: call, startMs: cmp.Or(saga.GetStartMs(), v.GetTxn().GetEffectiveTimeMs()),
+func (s Set) RunSaga(v *rkcyv1.Visit) Outcome { return s.runSaga(sagaTx(v)) }
+
+// sagaTx returns the Tx for the function of v's saga.
+func sagaTx(v *rkcyv1.Visit) *tx {
+	saga := v.GetSaga()
+	return &tx{
+		visit: v, txn: v.GetTxn(), call: v.GetTxn().GetCall(), startMs: cmp.Or(saga.GetStartMs(), v.GetTxn().GetEffectiveTimeMs()),
 		saga: true, version: int(saga.GetVersion()), history: saga.GetSteps(), unmatched: len(saga.GetSteps()),
-		irreversible: txnstate.IsIrreversible(v),
 	}
-	if f := s.Find(call.GetFunction()); f != nil && f.Version < t.version {
+}
+
+func (s Set) runSaga(t *tx) Outcome {
+	if f := s.Find(t.call.GetFunction()); f != nil && f.Version < t.version {
 		return Outcome{State: Diverged, Err: txn.Errorf(errcode.FailedPrecondition,
 			"function %s cannot continue%s", f.Name,
 			staffnote.New("the saga started with version %d of %s, but this processor has version %d; upgrade it",

@@ -39,20 +39,22 @@ type instance struct{ concern, key string }
 
 // tx is one run of a function. It implements txn.Saga.
 type tx struct {
-	txn *rkcyv1.Transaction
+	// visit is the visit in which the run began, and txn its transaction.
+	visit *rkcyv1.Visit
+	txn   *rkcyv1.Transaction
 	// tracker is nil unless several callers may share the run.
 	tracker *txnstate.Tracker
 	// call names the function, and holds its request and precondition.
 	call *rkcyv1.Step
 	// host is nil in a saga, whose new calls are added to collected instead.
 	host Host
+	// yield is nil unless a Coroutine runs the function; see wait.
+	yield func(Outcome) bool
 	// arena is nil if the calls are allocated on the heap.
 	arena          *txnstate.Arena
 	collected      []*rkcyv1.Step
 	saga, readOnly bool
-	// irreversible is true if history has a step that cannot be undone.
-	irreversible bool
-	version      int
+	version        int
 	// nowMs is the result of Now. It begins as startMs, and advances only in a saga.
 	startMs, nowMs int64
 
@@ -337,7 +339,7 @@ func (t *tx) add(c *call, s *rkcyv1.Step, payload proto.Message) {
 	case t.host == nil:
 		t.collected = append(slices.Grow(t.collected, len(t.first.calls)), s)
 	default:
-		t.callHost(s)
+		t.submit(s)
 	}
 	if t.stopped == nil {
 		c.step, t.calls = s, append(t.calls, c)
@@ -347,20 +349,33 @@ func (t *tx) add(c *call, s *rkcyv1.Step, payload proto.Message) {
 	}
 }
 
-// callHost passes a new call to the host, and stops the run if the host does not accept it.
-func (t *tx) callHost(s *rkcyv1.Step) {
-	t.owner.refusal = errNested
+// submit passes a new call to the host, and stops the run if the host does not accept it.
+func (t *tx) submit(s *rkcyv1.Step) {
+	err := t.callHost(s)
+	for errors.Is(err, ErrSuspended) && t.wait() {
+		err = t.callHost(s)
+	}
+	if errors.Is(err, ErrSuspended) {
+		t.stop(Suspended, err)
+	} else if err != nil {
+		t.stop(Invalid, err)
+	}
+}
+
+// callHost calls Host.Call. If that panics, it stops the run.
+func (t *tx) callHost(s *rkcyv1.Step) error {
+	// If the host ends the goroutine, the function's defer statements still run. They must not suspend it halfway.
+	yield := t.yield
+	t.owner.refusal, t.yield = errNested, nil
 	defer func() {
 		t.owner.refusal, t.hostPanic = nil, recover()
 		if t.hostPanic != nil {
 			t.stop(Invalid, errEnded)
 		}
 	}()
-	if err := t.host.Call(s); errors.Is(err, ErrSuspended) {
-		t.stop(Suspended, err)
-	} else if err != nil {
-		t.stop(Invalid, err)
-	}
+	err := t.host.Call(s)
+	t.yield = yield
+	return err
 }
 
 // check stops the run if the function may not make the call s. It passes the function's precondition to the
@@ -483,6 +498,9 @@ func (c *call) Get() ([]byte, error) {
 	}
 	t, result := c.tx, c.step.GetResult()
 	t.asked = true
+	for result == nil && t.wait() {
+		result = c.step.GetResult()
+	}
 	if t.stopped != nil {
 		// Count this too, so that a loop that keeps calling Get and ignores the error still ends.
 		t.count()
@@ -601,7 +619,7 @@ func (t *tx) outcome(response proto.Message, err error) Outcome {
 	}
 	// After the commit, a caller that uses JSON could get only an error. A read has no effect to hide, and the result of
 	// a saga's step goes only to its function. An irreversible saga would get stuck, although all its work is done.
-	if isResponse := t.call == t.txn.GetCall(); isResponse && !t.readOnly && !t.irreversible {
+	if isResponse := t.call == t.txn.GetCall(); isResponse && !t.readOnly && !txnstate.IsIrreversible(t.visit) {
 		if err := report.CheckJSON(response, value); err != nil {
 			return Outcome{
 				State: Invalid, Err: txn.Errorf(errcode.InvalidArgument, "the response of function %s: %w", t.call.GetFunction(), err),
