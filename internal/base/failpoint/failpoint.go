@@ -85,6 +85,8 @@ const (
 const (
 	// Locks isolates transactions that span several instances.
 	Locks Switch = "locks"
+	// Reservations protects the instances of a run that waits in memory for a load.
+	Reservations Switch = "reservations"
 	// CutNumbers makes workers adopt the cut numbers in the messages they receive.
 	CutNumbers Switch = "cut-numbers"
 	// MarkerOrder keeps a request from overtaking the markers that are in the log.

@@ -120,16 +120,16 @@ func (x *executor) checkKey(p *partition, v *rkcyv1.Visit) {
 	x.endCharge(cost)
 }
 
-// awaitLoads makes a visit wait for fetches (see loadWaiters.add), or sheds it if too many are waiting.
+// awaitLoads makes a visit wait for fetches (see loadWaiters.wait), or sheds it if too many are waiting.
 func (x *executor) awaitLoads(p *partition, v *rkcyv1.Visit, fetches []*fetch, needed []instanceRef) {
 	const format = "more than %d MiB of transactions are waiting for the database, which is the limit of a partition"
-	for _, f := range fetches {
+	for _, f := range fetches { // also if the visit is shed, so that they are dropped
 		f.forVisit = true
 	}
 	switch limit := x.env.waitingLimit(p); {
 	case p.loads.bytes <= limit || !txnstate.CanShed(v):
 		// A transaction with locks or effects may exceed the limit. Shedding it would waste the work that it has done.
-		x.loads.add(p, v, fetches, needed)
+		x.loads.wait(x.loads.save(p, v), fetches, needed)
 	case v.GetCheckIdempotency():
 		// Without the lookup, we cannot tell whether an earlier request with this key has taken effect.
 		x.env.stats.Shed++
@@ -144,9 +144,14 @@ func (x *executor) resumeLoaded(w *loadWaiter) {
 	if w.removed { // meanwhile it has expired or been cancelled, or its partition has been given up
 		return
 	}
-	w.remove()
 	x.out.origin = w.origin
 	x.out.origin.Follow(w.visit)
+	resumed := w.run != nil && x.resumeRun(w)
+	if resumed {
+		return
+	}
+	x.rewind(w)
+	w.remove()
 	switch {
 	case w.err != nil: // it was restored from the state of an owner with another version of the application
 		x.rejectInvalid(w.part, w.visit, w.err)
@@ -159,7 +164,9 @@ func (x *executor) resumeLoaded(w *loadWaiter) {
 }
 
 // rejectOverdue fails a visit whose deadline has passed while it waited for the database.
-func (x *executor) rejectOverdue(p *partition, v *rkcyv1.Visit) {
+func (x *executor) rejectOverdue(w *loadWaiter) {
+	x.rewind(w)
+	p, v := w.part, w.visit
 	if !v.GetCheckIdempotency() {
 		x.fail(p, v, driver.Transient, txnstate.ErrDeadline(v))
 		return

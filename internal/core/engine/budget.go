@@ -89,13 +89,18 @@ type hold struct {
 // worker no time, but writers wait for them, usually for several commits. The first locks are held the longest, so the
 // later ones are not charged.
 func (x *executor) beginHold(p *partition, v *rkcyv1.Visit) {
-	if x.env.cfg.Budgets == nil || !txnstate.IsRerun(v.GetTxn()) || len(v.GetParticipants()) > 0 {
+	if !x.chargesHold(v) {
 		return
 	}
 	if p.holds == nil {
 		p.holds = map[hold]func(){}
 	}
 	p.holds[hold{txn.ID(v.GetTxn().GetId()), v.GetAttempt()}] = x.env.cfg.Budgets.BeginHold(v.GetTxn())
+}
+
+// chargesHold reports whether v is the rerun of a live query, and has no locks yet.
+func (x *executor) chargesHold(v *rkcyv1.Visit) bool {
+	return x.env.cfg.Budgets != nil && txnstate.IsRerun(v.GetTxn()) && len(v.GetParticipants()) == 0
 }
 
 // endHold charges for the locks that a marker releases in p, if beginHold has noted them.

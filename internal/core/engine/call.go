@@ -156,6 +156,7 @@ func (r *run) use(e *entry, s *rkcyv1.Step, write bool) bool {
 	usable := r.mayLock(e, s, write) && (isOpen || r.open(e, s))
 	if usable {
 		e.write = write
+		r.parking.noteUse(e)
 	}
 	return usable
 }

@@ -77,7 +77,10 @@ func (x *executor) cancel(p *partition, c *rkcyv1.Cancel) {
 		x.reject(p, w.Visit, txnstate.ErrCancelled(w.Visit))
 		x.scheduleWake(p, s) // the waiter may have held up others behind it
 	})
-	x.loads.cancel(p, id, func(v *rkcyv1.Visit) { x.reject(p, v, txnstate.ErrCancelled(v)) })
+	x.loads.cancel(p, id, func(w *loadWaiter) {
+		x.rewind(w)
+		x.reject(p, w.visit, txnstate.ErrCancelled(w.visit))
+	})
 	found := x.cancelTimers(p, id)
 	if !found { // it may be a scheduled call that is only in the database
 		p.cancelStored(id)

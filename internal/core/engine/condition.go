@@ -152,7 +152,7 @@ const timeoutsLife = txnstate.DefaultTimeout
 func (env *environment) contention(p *partition, c locktable.Contention, earlier *Stats) Condition {
 	isCause := func(count uint64) bool { return c.Resumed > 0 && 2*count >= c.Resumed }
 	var causes, remedies []string
-	if isCause(env.stats.Reruns - earlier.Reruns) {
+	if isCause(env.stats.Reruns + env.stats.Parked - earlier.Reruns - earlier.Parked) {
 		causes = append(causes, "loads from the database")
 		remedies = append(remedies,
 			"check the database's latency, leave preloading on, and raise processor.cache_bytes until the data fits")

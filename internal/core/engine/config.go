@@ -112,6 +112,9 @@ type Config struct {
 	callWindowMs, callBytes int64
 	// turnMs is the time after which a turn to restart no longer holds other transactions back.
 	turnMs int64
+	// keepAfter is the number of reloads, or of steps of a saga, after which a function is kept in memory instead of being
+	// replayed. New sets it.
+	keepAfter uint32
 	// disabled lists the mechanisms that a negative control runs without. New sets it.
 	disabled failpoint.Switches
 }
@@ -138,7 +141,7 @@ func (c Config) withDefaults() Config {
 	c.callBytes = cmp.Or(c.callBytes, defaultCallBytes)
 	c.callWindowMs = cmp.Or(c.callWindowMs, defaultCallWindowMs)
 	c.turnMs = cmp.Or(c.turnMs, defaultTurnMs)
-	c.disabled = failpoint.Disabled()
+	c.keepAfter, c.disabled = maxReloads, failpoint.Disabled()
 	if c.IdempotencyWindow == nil {
 		c.IdempotencyWindow = func() time.Duration { return defaults.IdempotencyWindow }
 	}

@@ -276,6 +276,24 @@ func (c *crashTracker) beginAttempt(p *partition, v *rkcyv1.Visit) (exhausted *p
 	return nil, a.parked
 }
 
+// watches reports whether the attempts of v's transaction may be recorded. Its runs must then not be parked. A parked run
+// hides the later visits, so each crash would be blamed on another visit, and the attempts would never add up.
+func (c *crashTracker) watches(v *rkcyv1.Visit) bool {
+	id := txn.ID(v.GetTxn().GetId())
+	return c.recording || slices.ContainsFunc(c.env.sorted, func(p *partition) bool {
+		return slices.ContainsFunc(p.crashHistory.list, func(s poisonCandidate) bool { return s.txn == id })
+	})
+}
+
+// continueAttempt is like beginAttempt for a parked run. It returns false if that would have to halt the engine.
+func (c *crashTracker) continueAttempt(p *partition, v *rkcyv1.Visit) bool {
+	if c.recording || c.cleared {
+		return false
+	}
+	c.attempt = attempt{part: p, visit: v}
+	return true
+}
+
 // isPlainRead reports whether a unit runs no handler, so that its attempt need not be recorded.
 func isPlainRead(unit *rkcyv1.Step) bool {
 	return unit.GetFunction() == "" && unit.GetCommand() == txn.CommandRead

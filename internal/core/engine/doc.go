@@ -1,8 +1,9 @@
 // Package engine is the state machine that runs transactions on the partitions of one worker.
 //
-// An Engine has no goroutines and does no I/O. Its output depends only on its input, so the simulation in this package
-// can replay any failure from a seed. Package processor connects it to Kafka, and package memrunner runs it in memory
-// for the unit tests of applications.
+// An Engine does no I/O, and nothing in it runs concurrently: its only goroutines are those of suspended functions (see
+// txnfunc.Coroutine). Its output depends only on its input, so the simulation in this package can replay any failure from
+// a seed. Package processor connects it to Kafka, and package memrunner runs it in memory for the unit tests of
+// applications.
 //
 // The engine knows calls, locks, timers, the cache, idempotency keys and cuts. It leaves two questions to others:
 //

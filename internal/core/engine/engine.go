@@ -138,6 +138,7 @@ func New(cfg Config) *Engine {
 		parts: parts{env: env, out: out, loader: e.loader, runner: &runner{env: env, out: out}},
 		keys:  e.keys, crashes: e.crashes,
 	}
+	e.executor.sagas.runner = e.executor.runner
 	e.executor.loads = &loadWaiters{env: env, out: out, loader: e.loader}
 	e.dispatcher = &dispatcher{env: env, out: out, decoder: e.decoder, keys: e.keys, executor: e.executor}
 	return e
@@ -227,6 +228,10 @@ func (e *Engine) Drop(tps ...logrecord.TopicPartition) (declined []*Submission) 
 func (e *Engine) Discard() (declined []*Submission) {
 	e.crashes.discard()
 	e.env.closeViews()
+	// Each function still has to return. No watchdog covers that, so the caller must not wait for it.
+	for _, function := range e.executor.takeFunctions() {
+		go function.Stop()
+	}
 	e.dispatcher.decline(nil)
 	// The accepted ones are in the batch being built, which will never be committed.
 	return append(e.dispatcher.takeDeclined(), e.dispatcher.accepted...)

@@ -25,6 +25,7 @@ type executor struct {
 	keys    *keyCoordinator
 	crashes *crashTracker
 	loads   *loadWaiters
+	sagas   keptFunctions
 
 	// run is the current run. Runs never overlap, so each one reuses this value.
 	run run
@@ -121,6 +122,11 @@ func (x *executor) sendThroughLog(p *partition, to logrecord.TopicPartition, v *
 // drain wakes waiters and runs local visits until none are left. Once the batch is full, the waiters stay until the next
 // one. The visits continue while it has room, and then go through the log.
 func (x *executor) drain() {
+	x.runQueued()
+	x.sagas.stop()
+}
+
+func (x *executor) runQueued() {
 	for !x.env.halted {
 		// Waiters go first, because they have arrived before the local visits, and commands keep their order.
 		switch {
@@ -152,6 +158,7 @@ func (x *executor) scheduleWake(p *partition, s *locktable.Entry) {
 }
 
 func (x *executor) drop(p *partition) {
+	x.rewindUsers(p)
 	x.wakeups = slices.DeleteFunc(x.wakeups, func(w wakeup) bool { return w.part == p })
 	x.loads.drop(p)
 }

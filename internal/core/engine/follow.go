@@ -50,16 +50,15 @@ func (x *executor) replay(p *partition, v *rkcyv1.Visit) {
 	if !mayRun { // it is parked until its attempt is on record, or was dead-lettered
 		return
 	}
-	if txnstate.HasEffects(v) { // until then, the function has no results to replay
-		x.env.stats.Replays++
-	} else {
+	function := x.sagas.take(v)
+	if !txnstate.HasEffects(v) { // until then, the function has no results to replay
 		x.env.setTime(v) // at the first run, the driver records this time for the replays
+	} else if !function.IsSuspended() {
+		x.env.stats.Replays++
 	}
 	d, call := x.env.cfg.Sequencer, v.GetTxn().GetCall()
 	x.runner.started(v)
-	watch := x.runner.beginFunction(v, call)
-	out := d.Replay(v, x.env.cfg.Functions)
-	x.runner.endFunction(watch)
+	out := x.sagas.run(v, function)
 	x.runner.functionFinished(p, v, call, out)
 	x.crashes.endAttempt(true) // a replay depends on neither the cache nor locks
 	switch out.State {

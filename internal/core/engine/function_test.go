@@ -287,7 +287,7 @@ func TestRunIsDiscardedOnlyAFewTimes(t *testing.T) {
 		}
 	}
 	x.work("alpha")
-	x.wantLock(s, "alpha/k0", "intent")
+	x.wantLock(s, "alpha/k0", "exclusive") // a reservation
 	x.rest()
 	wantCode(t, s, 0)
 	if s.response.GetAttempts() != 1 || x.stats("alpha").Hops != 0 {

@@ -29,8 +29,10 @@ type loadWaiter struct {
 	origin   origin.Origin
 	// err is set if the visit was restored from the state log but fails validation in this program version.
 	err error
-	// bytes is the size of the visit.
+	// bytes is the size of the visit and the run.
 	bytes int64
+	// run is the parked run that has begun with a copy of the visit, or nil; see executor.park.
+	run *run
 
 	// retained lists the instances that stay in the cache until the visit resumes.
 	retained []instanceRef
@@ -94,7 +96,6 @@ func newPartitionLoads() partitionLoads {
 }
 
 func (l *partitionLoads) add(w *loadWaiter) {
-	w.bytes = int64(codec.Size(w.visit))
 	l.waiters[w] = struct{}{}
 	l.bytes, l.expiryMs = l.bytes+w.bytes, min(l.expiryMs, w.deadlineMs())
 }
@@ -121,10 +122,15 @@ func (l *partitionLoads) awaitedFetch(key string) *fetch {
 
 // remove removes a waiter from its partition and the state log.
 func (w *loadWaiter) remove() {
+	w.part.state.Set(w.stateKey, nil)
+	w.leave()
+}
+
+// leave removes a waiter from its partition, but keeps its state record.
+func (w *loadWaiter) leave() {
 	p := w.part
 	delete(p.loads.waiters, w)
 	p.loads.bytes -= w.bytes
-	p.state.Set(w.stateKey, nil)
 	w.release()
 }
 
@@ -195,44 +201,49 @@ func (lw *loadWaiters) request(p *partition, v *rkcyv1.Visit, kind txnstate.Kind
 	return fetches, needed
 }
 
-// add makes a visit to p wait until all the fetches have ended, or one has failed. The needed instances are retained
-// meanwhile.
-func (lw *loadWaiters) add(p *partition, v *rkcyv1.Visit, fetches []*fetch, needed []instanceRef) {
+// save writes the state record of a visit to p that is about to wait, and returns its waiter.
+func (lw *loadWaiters) save(p *partition, v *rkcyv1.Visit) *loadWaiter {
 	_, key := txnstate.Destination(v, lw.env.cfg.Router)
 	// A saga's finished steps must not reach a database without a record from which a recovery could continue. A
 	// request that still checks its key may be a duplicate, and must get no such record.
 	if !v.GetCheckIdempotency() && v != lw.received {
 		lw.out.saveProgress(p, v)
 	}
-	w := &loadWaiter{
-		part: p, visit: v, sequence: p.nextSequence(), origin: lw.out.origin.Suspended(), retained: needed,
-		pending: len(fetches),
-	}
-	if onMiss := lw.env.cfg.OnMiss; onMiss != nil {
-		w.loaded = onMiss(v)
-	}
+	w := &loadWaiter{part: p, visit: v, sequence: p.nextSequence(), bytes: int64(codec.Size(v))}
 	// Include the sequence number in the key, because duplicates of a request may wait for the same lookup.
 	visitKey := statelog.VisitKey(statelog.KindLoadWaiter, txn.ID(v.GetTxn().GetId()), v.GetAttempt(), v.GetVisit())
 	w.stateKey = string(binary.AppendUvarint([]byte(visitKey), w.sequence))
-	for _, ref := range needed {
-		ref.part.instances.Retain(ref.key)
-	}
-	for _, f := range fetches {
-		f.waiters = append(f.waiters, w)
-	}
-	p.loads.add(w)
 	if txnstate.IsUnrecorded(v) { // if the worker dies, the edge asks again
-		return
+		return w
 	}
 	p.state.Set(w.stateKey, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{
 		Sequence: w.sequence, Visit: v, Key: key,
 	}}})
+	return w
+}
+
+// wait makes a waiter from save wait until all the fetches have ended, or one has failed. The needed instances are
+// retained meanwhile.
+func (lw *loadWaiters) wait(w *loadWaiter, fetches []*fetch, needed []instanceRef) {
+	w.origin, w.retained, w.pending = lw.out.origin.Suspended(), needed, len(fetches)
+	if onMiss := lw.env.cfg.OnMiss; onMiss != nil {
+		w.loaded = onMiss(w.visit)
+	}
+	for _, ref := range needed {
+		ref.part.instances.Retain(ref.key)
+	}
+	for _, f := range fetches {
+		f.forVisit = true
+		f.waiters = append(f.waiters, w)
+	}
+	w.part.loads.add(w)
 }
 
 // restore restores a visit that waited for a load of the previous owner. It resumes before any new input, and
 // then requests what it needs.
 func (lw *loadWaiters) restore(p *partition, stateKey string, s *rkcyv1.SuspendedVisit, err error) {
 	w := &loadWaiter{part: p, visit: s.GetVisit(), sequence: s.GetSequence(), stateKey: stateKey, err: err}
+	w.bytes = int64(codec.Size(w.visit))
 	p.loads.add(w)
 	lw.ready = append(lw.ready, w)
 }
@@ -284,18 +295,18 @@ func (lw *loadWaiters) drop(p *partition) {
 
 // cancel removes the visits of a transaction that wait for instances in p, if they can be cancelled, and calls end for
 // each. The check of an idempotency key continues, because it may belong to the retry of a request that has taken effect.
-func (lw *loadWaiters) cancel(p *partition, id txn.ID, end func(*rkcyv1.Visit)) {
+func (lw *loadWaiters) cancel(p *partition, id txn.ID, end func(*loadWaiter)) {
 	for _, w := range p.loads.matching(func(w *loadWaiter) bool {
 		return w.err == nil && txn.ID(w.visit.GetTxn().GetId()) == id && !w.visit.GetCheckIdempotency() &&
 			lw.env.cfg.driverOf(w.visit).Cancellable(w.visit, false)
 	}) {
 		w.remove()
-		end(w.visit)
+		end(w)
 	}
 }
 
 // expire removes the load waiters whose deadline has passed, and calls end for each, until the batch is full.
-func (lw *loadWaiters) expire(p *partition, end func(*partition, *rkcyv1.Visit)) {
+func (lw *loadWaiters) expire(p *partition, end func(*loadWaiter)) {
 	l, nowMs := &p.loads, lw.env.nowMs
 	if l.expiryMs >= nowMs || lw.out.isFull() {
 		return
@@ -314,6 +325,6 @@ func (lw *loadWaiters) expire(p *partition, end func(*partition, *rkcyv1.Visit))
 		}
 		w.remove()
 		lw.env.stats.Expired++
-		end(p, w.visit)
+		end(w)
 	}
 }

@@ -54,8 +54,8 @@ type run struct {
 		name    string
 		command modelapi.Command
 	}
-	// outstanding counts the steps without a result.
-	outstanding int
+	// outstanding counts the steps without a result. None of the first settled steps is among them.
+	outstanding, settled int
 	// failed is set if a call has failed since the function last ran.
 	failed bool
 	// callBytes is txnstate.CallsSize(v). changeBytes is the size that the changes would have as locks.
@@ -69,6 +69,8 @@ type run struct {
 	watch uint64
 	// interrupted is set once the run is out of time.
 	interrupted interruption
+	// parking is nil unless the run may wait for loads in memory; see parked_run.go.
+	parking *parking
 }
 
 // newRun begins a run in the memory of the last one. It is valid until the next one begins.
@@ -193,13 +195,14 @@ func (r *run) runUnit() txnfunc.Outcome {
 }
 
 func (r *run) runFunction() txnfunc.Outcome {
-	if len(r.v.GetSteps()) > 0 {
+	function := r.parking.coroutine()
+	if len(r.v.GetSteps()) > 0 && !function.IsSuspended() {
 		r.x.env.stats.Replays++
 	}
 	runner := r.x.runner
 	runner.started(r.v)
 	r.watch = runner.beginFunction(r.v, r.unit)
-	out := r.x.env.cfg.Functions.Run(r.v, r)
+	out := function.Run(r.x.env.cfg.Functions, r.v, r)
 	r.unwatch()
 	if r.diverged { // the error of Call has made the run Invalid, but a mismatch deserves another attempt
 		out.State = txnfunc.Diverged
@@ -257,7 +260,7 @@ func (r *run) mustWaitForIndex(s *rkcyv1.Step) bool {
 	}
 	// An engine that serves neither the index nor the indexed Concern has to wait for every write.
 	indexed, known := r.x.env.indexed[s.GetConcern()]
-	return slices.ContainsFunc(r.v.GetSteps(), func(earlier *rkcyv1.Step) bool {
+	return slices.ContainsFunc(r.v.GetSteps()[r.settled:], func(earlier *rkcyv1.Step) bool {
 		outstandingWrite := earlier.GetResult() == nil && earlier.GetAccess() != rkcyv1.Access_ACCESS_READ
 		return outstandingWrite && (earlier.GetConcern() == indexed || !known)
 	})
@@ -301,14 +304,14 @@ func (r *run) runOutstanding() *txn.Error {
 	if r.outstanding == 0 {
 		return nil
 	}
-	for _, s := range r.v.GetSteps() {
+	for _, s := range r.v.GetSteps()[r.settled:] {
 		if s.GetResult() == nil && txnstate.SameInstance(s, r.target) {
 			if err := r.try(s); err != nil {
 				return err
 			}
 		}
 	}
-	return r.runFrom(0)
+	return r.runFrom(r.settled)
 }
 
 // runFrom tries the outstanding steps from the given index on, including any steps that they add.

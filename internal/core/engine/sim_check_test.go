@@ -302,6 +302,7 @@ func runSeed(t *testing.T, seed uint64, prepare func(*sim)) (s *sim, err error) 
 		s.fragment()
 	}
 	prepare(s)
+	defer s.cluster.stopFunctions()
 	defer func() {
 		if r := recover(); r != nil {
 			switch r := r.(type) {

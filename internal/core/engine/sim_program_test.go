@@ -417,8 +417,9 @@ func (r *programRun) rangeOverMap() {
 		steps = append(steps, itemStep(r.concern(), "Add", item{key: r.volatile(), count: -1}))
 	}
 	r.programs.rotations++
+	first := r.programs.rotations // other programs may run while this one waits
 	for i := range steps {
-		if f := txn.Call(r.tx, steps[(i+r.programs.rotations)%len(steps)]); wait {
+		if f := txn.Call(r.tx, steps[(first+i)%len(steps)]); wait {
 			l, _ := f.Get()
 			sum += hashOf(l)
 		}

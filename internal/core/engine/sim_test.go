@@ -89,6 +89,7 @@ func (s *sim) unappend() rkcyimpl.Command {
 // sim is one run of the simulation. It schedules the events of its actors: the edge, the cluster of
 // workers, the brokers and the database. The checker observes them.
 type sim struct {
+	seed    uint64
 	t       *testing.T
 	rng     *rand.Rand
 	verbose bool
@@ -176,6 +177,8 @@ type simEdge struct {
 
 // simCluster models the workers of package processor and their consumer group.
 type simCluster struct {
+	// engines lists all engines so far, including those that have crashed.
+	engines []*Engine
 	sim     *sim
 	workers []*simWorker
 	// These are the consumer group's current generation and its assignment of partitions to
@@ -422,7 +425,7 @@ func processTopic(concern string) string { return "process." + concern }
 
 func newSim(t *testing.T, seed uint64) *sim {
 	s := &sim{
-		t: t, rng: rand.New(rand.NewPCG(seed, 17)), now: time.UnixMilli(1_000_000), served: map[string]*Concern{},
+		t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 17)), now: time.UnixMilli(1_000_000), served: map[string]*Concern{},
 		functions: scriptFunctions(),
 		provider:  simProvider{payments: map[string]*simPayment{}},
 	}
@@ -551,6 +554,7 @@ func (cl *simCluster) newEngine() *Engine {
 	if cl.sim.programs != nil {
 		cl.sim.programs.install(e)
 	}
+	cl.chooseKeeping(e)
 	return e
 }
 
@@ -788,6 +792,9 @@ func (cl *simCluster) fetch(e *Engine, calm bool) (inputs []*message) {
 func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 	e := w.engine
 	cl.sim.chooseRouting(e)
+	if !calm {
+		cl.dropRuns(e)
+	}
 	inputs := cl.fetch(e, calm)
 	for _, r := range w.direct {
 		if in := e.decoder.decode(r); in != nil && in.part.concern.Retired == nil && !e.env.logRouting {

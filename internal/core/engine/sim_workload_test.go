@@ -196,7 +196,7 @@ func (l *executionLog) Finished(e Execution) {
 	if e.Command == nil {
 		x.version = l.version
 	}
-	if seenMs, dueMs := txnstate.EffectiveTimeMs(v), txnstate.DueMs(v.GetTxn()); x.call != nil && !l.engine.executor.run.resumed {
+	if seenMs, dueMs := txnstate.EffectiveTimeMs(v), txnstate.DueMs(v.GetTxn()); x.call != nil && isFirstRun(l.engine) {
 		x.stale = seenMs < max(x.timeMs, dueMs)
 		// Another worker's clock may have set those times.
 		if seenMs > max(dueMs, v.GetSaga().GetStartMs(), v.GetSaga().GetTimeMs()) {
@@ -391,12 +391,13 @@ func TestSimulationPrograms(t *testing.T) {
 	}
 	seen["replay"], seen["mismatch"], seen["restart"], seen["stuck"] = int(stats.Replays), int(stats.Mismatches),
 		int(stats.Restarts), int(stats.Stuck)
+	seen["parked run"] = int(stats.Parked)
 	t.Logf("%d seeds: %v", last-first+1, seen)
 	for _, kind := range []string{
 		programName, programName + " failed", queryName, "step " + programName, "step " + programName + " failed",
 		"step " + undoName, "step Subtract",
 		"step Pay", "step sleep", "signal", "timeout", "constraint", "saga", "saga failed", "recovered", "torn saga",
-		"replay", "mismatch", "restart", "stuck",
+		"replay", "mismatch", "restart", "stuck", "parked run",
 	} {
 		if seen[kind] == 0 && *simSeed == 0 {
 			t.Errorf("the runs had no outcome of kind %q", kind)

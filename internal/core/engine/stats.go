@@ -37,6 +37,8 @@ type Stats struct {
 	Restarts uint64
 	// Reruns counts the runs that a cache miss has ended.
 	Reruns uint64
+	// Parked counts the times that a run has waited in memory after a cache miss, instead of ending.
+	Parked uint64
 	// Shed counts the transactions that were rejected because a memory limit was reached.
 	Shed        uint64
 	DeadLetters uint64
@@ -96,7 +98,7 @@ func (s Stats) Add(o Stats) Stats {
 		LockWaits: s.LockWaits + o.LockWaits, Restarts: s.Restarts + o.Restarts, Reruns: s.Reruns + o.Reruns,
 		Shed: s.Shed + o.Shed, DeadLetters: s.DeadLetters + o.DeadLetters, Panics: s.Panics + o.Panics,
 		Undone: s.Undone + o.Undone, Stuck: s.Stuck + o.Stuck, Repeats: s.Repeats + o.Repeats, KeyLookups: s.KeyLookups + o.KeyLookups,
-		Expired: s.Expired + o.Expired, Ended: ended, Traffic: s.Traffic.add(o.Traffic),
+		Parked: s.Parked + o.Parked, Expired: s.Expired + o.Expired, Ended: ended, Traffic: s.Traffic.add(o.Traffic),
 		MessageStats: MessageStats{
 			Relayed: s.Relayed + o.Relayed, Markers: s.Markers + o.Markers, Duplicates: s.Duplicates + o.Duplicates,
 			Early: s.Early + o.Early, Forwarded: s.Forwarded + o.Forwarded, Deferred: s.Deferred + o.Deferred,

@@ -71,9 +71,19 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 		return
 	}
 	x.env.setTime(v)
+	if x.mayPark(v, unit) { // its attempt is not on record, so it needs no endAttempt
+		x.advanceRun(x.newParkableRun(p, v, unit, kind))
+		return
+	}
 	r := x.newRun(p, v, unit, kind)
 	out := x.runTimed(r)
 	x.crashes.endAttempt(out.State != txnfunc.Suspended)
+	x.endRun(r, out)
+}
+
+// endRun commits, aborts or suspends the unit of a run that has got as far as it can.
+func (x *executor) endRun(r *run, out txnfunc.Outcome) {
+	p, v, unit := r.p, r.v, r.unit
 	// Running again is cheaper than making other transactions wait for the database behind our locks.
 	if out.State == txnfunc.Suspended && r.canReload() {
 		x.reload(r)
@@ -89,8 +99,8 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 		return
 	}
 	// The next run overwrites the memory of the steps. A saga, a suspended transaction and a retry all outlive it.
-	endsHere := out.State == txnfunc.Returned && kind.Isolated
-	if !endsHere {
+	endsHere := out.State == txnfunc.Returned && r.isolated
+	if !endsHere && r.arena != nil {
 		r.detach(&out)
 	}
 	if x.env.logRouting && v.GetInPlace() { // after its wait for a lock, it no longer passes through the topics
@@ -166,6 +176,7 @@ func (x *executor) suspend(r *run) {
 	v.Target = r.targetOf(r.nextCall())
 	if e := r.find(v.GetTarget()); e != nil && r.misses(e) {
 		x.env.stats.Reruns++
+		v.Reloads++ // after a few, its runs are parked
 	}
 	r.gather() // the entries end with the run, so their deferred steps must travel in the visit
 	// Check the sizes while the transaction can still fail. A committed record that the brokers refuse would stop the

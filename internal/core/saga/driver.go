@@ -84,7 +84,7 @@ func waitStartMs(v *rkcyv1.Visit, nowMs int64) int64 {
 }
 
 // Replay implements driver.Sequencer. It runs the function of a saga against its completed steps.
-func (Driver) Replay(v *rkcyv1.Visit, functions txnfunc.Set) txnfunc.Outcome {
+func (Driver) Replay(v *rkcyv1.Visit, functions txnfunc.Set, c *txnfunc.Coroutine) txnfunc.Outcome {
 	if v.GetSaga() == nil {
 		v.Saga = &rkcyv1.Saga{StartMs: txnstate.EffectiveTimeMs(v)}
 		// The version is fixed at the first run, so that later releases can keep the calls of this one.
@@ -92,7 +92,7 @@ func (Driver) Replay(v *rkcyv1.Visit, functions txnfunc.Set) txnfunc.Outcome {
 			v.Saga.Version = uint32(f.Version) // NewSet rejects a negative version
 		}
 	}
-	return functions.RunSaga(v)
+	return c.RunSaga(functions, v)
 }
 
 // Replayed implements driver.Sequencer.

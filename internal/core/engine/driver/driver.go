@@ -60,8 +60,9 @@ type Sequencer interface {
 	Driver
 
 	// Replay runs the function that chooses the next units. The engine calls it under its watchdog, and passes the
-	// outcome to Replayed, unless the function has panicked, has diverged or is invalid.
-	Replay(v *rkcyv1.Visit, functions txnfunc.Set) txnfunc.Outcome
+	// outcome to Replayed, unless the function has panicked, has diverged or is invalid. c may have the function from the
+	// last Replay of v, and may be nil.
+	Replay(v *rkcyv1.Visit, functions txnfunc.Set, c *txnfunc.Coroutine) txnfunc.Outcome
 	Replayed(p Partition, v *rkcyv1.Visit, out txnfunc.Outcome) Next
 	// Returned is called with the result of a call; see Partition.StartCall.
 	Returned(p Partition, r *CallResult) Next

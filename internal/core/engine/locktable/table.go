@@ -44,6 +44,8 @@ type Lock struct {
 	// fresh is set until the end of the batch that acquired the lock. Most locks are released before
 	// then, and never become state records.
 	fresh bool
+	// reservation is set if the lock exists only in memory; see Table.Reserve.
+	reservation reservation
 	// seenMs is when Overdue first saw the lock, in Unix ms, or 0.
 	seenMs int64
 }
@@ -136,7 +138,7 @@ func (t *Table) BytesOf(id txn.ID) int {
 
 // Find returns the lock of an attempt on an instance, or nil.
 func (t *Table) Find(age txnstate.Age, key string) *Lock {
-	if t.entries[key] == nil {
+	if s := t.entries[key]; s == nil || !s.queue.holds(age) {
 		return nil // avoids a search through thousands of locks of a large transaction
 	}
 	for _, l := range t.locks[age.ID] {
@@ -266,10 +268,12 @@ func (t *Table) Release(id txn.ID, attempt uint32, resolve func(*Lock, *Entry) b
 	var kept []*Lock
 	for _, l := range t.locks[id] {
 		s := t.entries[l.Key]
-		if l.Age.Attempt == attempt && done {
+		// A lock of another attempt awaits its own marker, and a reservation the end of its run.
+		matches := l.Age.Attempt == attempt && l.reservation == notReserved
+		if matches && done {
 			done = resolve(l, s)
 		}
-		if l.Age.Attempt != attempt || !done { // a lock of another attempt awaits its own marker
+		if !matches || !done {
 			kept = append(kept, l)
 			continue
 		}
@@ -300,6 +304,9 @@ func (t *Table) Release(id txn.ID, attempt uint32, resolve func(*Lock, *Entry) b
 // id.
 func (t *Table) Overdue(nowMs int64, limit time.Duration) (first *Lock, count int) {
 	for l := range t.Locks() {
+		if l.reservation != notReserved { // it awaits no marker, and its run ends by the deadline
+			continue
+		}
 		if l.seenMs == 0 {
 			l.seenMs = nowMs
 		}
