@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -17,6 +18,9 @@ import (
 // slowHandlerAfter is the run time after which a handler is logged and reported as blocked. A
 // running handler cannot be interrupted, and it blocks all other work of its worker.
 const slowHandlerAfter = 10 * time.Second
+
+// inspected is a value of watchdog.active that is no sequence.
+const inspected = math.MaxUint64
 
 // runningHandler is one call of a handler, or the code of a function up to its next call, or the whole run of a function.
 type runningHandler struct {
@@ -37,10 +41,19 @@ type watchdog struct {
 	// abandoned counts the abandoned handlers that are still running.
 	abandoned atomic.Int32
 
+	// Each call of a function begins and ends code twice, so that takes no lock. The worker owns running and calls, and
+	// publishes running by storing its sequence in active. watch reads running only after it has replaced that
+	// sequence with inspected, which keeps End from returning.
+
+	// running is the code of the application that has begun last.
+	running runningHandler
+	calls   uint64
+	// active is 0 unless that code still runs. It is inspected only while watch holds mu.
+	active atomic.Uint64
+
 	mu sync.Mutex
-	// running is the code of the application that runs now, and run is the run of a function to which it belongs.
-	running, run runningHandler
-	calls        uint64
+	// run is the run of a function to which running belongs.
+	run runningHandler
 	// runTimedOut is set once run has exceeded the timeout.
 	runTimedOut atomic.Bool
 	// blocked is set while the running handler or function is slow.
@@ -57,7 +70,7 @@ func (d *watchdog) blockedHandler() (h runningHandler, since time.Time, ok bool)
 	defer d.mu.Unlock()
 	n := d.late.sequence
 	// The slow code counts only while it is still running.
-	return d.late, d.lateSince, n != 0 && (n == d.running.sequence || n == d.run.sequence)
+	return d.late, d.lateSince, n != 0 && (n == d.active.Load() || n == d.run.sequence)
 }
 
 // BeginRun is called before a function runs. Its result is passed to EndRun.
@@ -89,30 +102,48 @@ func (d *watchdog) Now() time.Time { return d.now() }
 func (d *watchdog) exited() runningHandler {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.running.sequence = 0
+	d.active.Store(0)
 	return d.running
 }
 
 // Begin is called before a handler runs. Its result is passed to End.
 func (d *watchdog) Begin(id txn.ID, s *rkcyv1.Step) uint64 {
-	d.mu.Lock()
-	defer d.mu.Unlock()
 	d.calls++
-	d.running = runningHandler{id, s.GetConcern(), s.GetKey(), cmp.Or(s.GetFunction(), s.GetCommand()), d.calls}
+	h := &d.running
+	h.id, h.concern, h.key, h.sequence = id, s.GetConcern(), s.GetKey(), d.calls
+	h.command = cmp.Or(s.GetFunction(), s.GetCommand())
+	d.active.Store(d.calls)
 	return d.calls
 }
 
 // End is called when a handler has returned. If the handler was abandoned, End terminates the
 // calling goroutine, because another goroutine now runs the worker.
 func (d *watchdog) End(sequence uint64) {
-	d.mu.Lock()
+	if d.active.CompareAndSwap(sequence, 0) {
+		return
+	}
+	d.mu.Lock() // wait for the verdict of an inspection
 	defer d.mu.Unlock()
-	if d.running.sequence != sequence {
+	if !d.active.CompareAndSwap(sequence, 0) {
 		// The watchdog has abandoned this call, and the engine to which it would return has been discarded.
 		d.abandoned.Add(-1)
 		runtime.Goexit()
 	}
-	d.running.sequence = 0
+}
+
+// inspect advances the stopwatch of the application's code, and abandons that code once it has run for the timeout. The
+// caller must hold d.mu.
+func (d *watchdog) inspect(code *stopwatch, now time.Time, interval, timeout time.Duration) {
+	sequence := d.active.Load()
+	if sequence == 0 || !d.active.CompareAndSwap(sequence, inspected) { // the code has just returned
+		code.tick(runningHandler{}, now, interval)
+		return
+	}
+	code.tick(d.running, now, interval)
+	if code.ran >= timeout {
+		sequence = 0 // so that End notices, should the handler ever return
+	}
+	d.active.Store(sequence)
 }
 
 // stopwatch measures how long a handler or a run lasts. It counts ticks, so periods in which the process was frozen or
@@ -147,7 +178,7 @@ func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, slowAfter, ti
 		case now = <-tick.C:
 		}
 		d.mu.Lock()
-		code.tick(d.running, now, interval)
+		d.inspect(&code, now, interval, timeout)
 		run.tick(d.run, now, interval)
 		slow := code // a slow handler is a better clue than its function
 		if code.ran < slowAfter {
@@ -158,7 +189,7 @@ func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, slowAfter, ti
 		}
 		d.runTimedOut.Store(run.ran >= timeout) // the engine stops such a function at its next call, which needs no restart
 		if code.ran >= timeout {
-			d.running.sequence, d.run.sequence = 0, 0 // so that End notices, should the handler ever return
+			d.run.sequence = 0
 			d.abandoned.Add(1)
 			timedOut <- code.seen // send under the lock, so that it is queued before the handler's goroutine exits
 		}

@@ -4,8 +4,11 @@ import (
 	"bytes"
 	"context"
 	"log/slog"
+	"runtime"
+	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -76,5 +79,38 @@ func TestWatchdogReportsSlowRun(t *testing.T) {
 	d.BeginRun([16]byte{}, "bank.Pay")
 	if _, _, ok := d.blockedHandler(); ok || d.TimedOut() {
 		t.Error("the next run inherits the time of its predecessor")
+	}
+}
+
+func TestInspectionsDoNotDisturbCodeThatReturns(t *testing.T) {
+	d := &watchdog{}
+	var seen atomic.Int32
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		var code stopwatch
+		for seen.Load() < 1000 {
+			d.mu.Lock()
+			d.inspect(&code, time.Time{}, 0, time.Hour)
+			d.mu.Unlock()
+			if h := code.seen; h.sequence != 0 {
+				seen.Add(1)
+				if h.key != strconv.FormatUint(h.sequence, 10) {
+					t.Errorf("call %d is seen with the key of call %s", h.sequence, h.key)
+				}
+			}
+			runtime.Gosched()
+		}
+	})
+	wg.Go(func() {
+		defer seen.Store(1000) // also if End ends the goroutine
+		for n := 1; seen.Load() < 1000; n++ {
+			call := d.Begin([16]byte{}, &rkcyv1.Step{Concern: "c", Key: strconv.Itoa(n), Command: "Credit"})
+			runtime.Gosched()
+			d.End(call)
+		}
+	})
+	wg.Wait()
+	if d.abandoned.Load() != 0 || d.active.Load() != 0 {
+		t.Errorf("%d calls count as abandoned, and call %d as running", d.abandoned.Load(), d.active.Load())
 	}
 }
