@@ -62,10 +62,10 @@ func TestFilesFromWindowsEditorsAreRead(t *testing.T) {
 	must(err)
 
 	wide := filepath.Join(dir, "wide")
-	must(os.WriteFile(wide, []byte("\xff\xfea\x00"), 0o600))
-	_, err = pgclient.ParseDSN("postgres://a@127.0.0.1/b?password_file=" + wide)
-	if err == nil || !strings.Contains(err.Error(), "UTF-16") {
-		t.Errorf("a password in UTF-16: %v", err)
+	must(os.WriteFile(wide, []byte("\xff\xfea\x00\r\x00\n\x00"), 0o600))
+	pool, err = pgclient.ParseDSN("postgres://a@127.0.0.1/b?password_file=" + wide)
+	must(err)
+	if got := pool.ConnConfig.Password; got != "a" {
+		t.Errorf("the password in UTF-16 is %q", got)
 	}
-
 }

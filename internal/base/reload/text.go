@@ -2,22 +2,21 @@ package reload
 
 import (
 	"bytes"
-	"fmt"
 	"os"
+
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
-// Text undoes what editors on Windows, and Git with core.autocrlf, do to a text file. It removes a byte order mark, and
-// converts CRLF to LF.
+// Text undoes what programs on Windows, and Git with core.autocrlf, do to a text file. It converts a file with a byte
+// order mark to plain UTF-8, and CRLF to LF. Other bytes stay as they are, so that a parser can refuse invalid UTF-8.
 func Text(data []byte) []byte {
-	return bytes.ReplaceAll(bytes.TrimPrefix(data, []byte("\uFEFF")), []byte("\r\n"), []byte("\n"))
+	text, _, _ := transform.Bytes(unicode.BOMOverride(transform.Nop), data) // neither decoder reports errors
+	return bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
 }
 
 // ReadText returns the Text of a file. Use it for every file that a person may have edited.
 func ReadText(path string) ([]byte, error) {
 	data, err := os.ReadFile(path)
-	// Windows PowerShell writes UTF-16 when it redirects output. As a password, those bytes would merely be wrong.
-	if bytes.HasPrefix(data, []byte("\xff\xfe")) || bytes.HasPrefix(data, []byte("\xfe\xff")) {
-		return nil, fmt.Errorf("%s is encoded in UTF-16; save it as UTF-8", path)
-	}
 	return Text(data), err
 }

@@ -16,7 +16,8 @@ func TestSettingsAreChecked(t *testing.T) {
 		"domain: a\nservers: [{address: 203.0.113.7}]": "private network",
 		"domain: a\nservers: [{address: 0.0.0.0}]":     "private network",
 		"domain: a\nservers: [{}, {}]":                 "two servers",
-		"\xff\xfed\x00":                                "UTF-16",
+
+		"\xff\xfed\x00o\x00m\x00a\x00i\x00n\x00:\x00 \x00A\x00": `the domain "A" is not`, // UTF-16
 
 		"domain: a\nbackups: {every: 2d}":                            "from 10m to 24h",
 		"domain: a\nbackups: {every: 25h}":                           "from 10m to 24h",
