@@ -2,7 +2,6 @@ package recipes
 
 import (
 	"context"
-	"encoding/csv"
 	"fmt"
 	"io"
 	"net/http"
@@ -70,7 +69,7 @@ func exportStatements(runner txn.Runner) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		ctx := r.Context()
 		user, _ := auth.PrincipalFrom(ctx)
-		w.Header().Set("Content-Type", "text/csv")
+		file := edge.NewCSVWriter(w) // keeps a spreadsheet from running a cell as a formula
 		for after := ""; ; {
 			var page [][]string
 			err := postgres.ReaderOf(runner).Read(ctx, storage.Eventual, func(tx postgres.Tx) (err error) {
@@ -80,7 +79,7 @@ func exportStatements(runner txn.Runner) http.Handler {
 				return err
 			})
 			if err == nil {
-				err = csv.NewWriter(w).WriteAll(page)
+				err = file.WriteAll(page)
 			}
 			if err != nil {
 				edge.WriteError(w, r, err)

@@ -89,7 +89,7 @@ func TestFileRecipes(t *testing.T) {
 		{"bob", "GET", "/files/" + id, "200 GET users/626f62/" + id},
 		{"bob", "GET", "/files/..%2F616e6e%2F" + id, "400"},
 		{"ann", "POST", "/files/" + id + "?size=999999999", "400"},
-		{"ann", "GET", "/statements.csv", "200 ann1,3\nann2,3\n"},
+		{"ann", "GET", "/statements.csv", "200 \uFEFFann1,3\nann2,3\n"},
 		{"bob", "GET", "/series", "200 " + strings.Repeat(strings.Repeat("x", 999)+"\n", 50_000)},
 	} {
 		request := must(http.NewRequestWithContext(t.Context(), c.verb, p.HTTP()+c.path, nil))
