@@ -85,7 +85,7 @@ func TestLoadNamesBadLinesAndResumes(t *testing.T) {
 	for i := range 600 {
 		lines = append(lines, fmt.Sprintf("p%d,user%d,true", i, i))
 	}
-	s.instance(t, 2, "line 602: invalid value for bool", "load", "player", write(append(lines, "q,quentin,perhaps")...))
+	s.instance(t, 2, `line 602: active is "perhaps": write true or false`, "load", "player", write(append(lines, "q,quentin,perhaps")...))
 
 	// A unique field is checked at the end of its transaction, and its error does not name the row.
 	lines[550] = "p549,user3,true"
@@ -94,6 +94,11 @@ func TestLoadNamesBadLinesAndResumes(t *testing.T) {
 	s.instance(t, 3, "0 created, 599 skipped, 1 failed", "load", "player", write(lines...), "--resume")
 	lines[550] = "p549,user549,true"
 	s.instance(t, 0, "1 created, 599 skipped, 0 failed", "load", "player", write(lines...), "--resume")
+
+	s.instance(t, 0, "was deleted", "delete", "player", "p7", "--version", "1")
+	s.instance(t, 3, `nothing was loaded, because of line 2: "p0" exists already`, "load", "player", write(lines...))
+	s.instance(t, 0, "0 created, 600 skipped (1 deleted since", "load", "player", write(lines...), "--resume")
+	s.instance(t, 0, "1 created, 599 skipped", "load", "player", write(lines...), "--resume", "--recreate")
 
 	s.instance(t, 3, `line 2: player "nobody" does not exist`, "load", "character", write(
 		`{"id": "c1", "player_id": "p1", "fullname": "Brock", "currency": {"gold": 5}}`,

@@ -1,157 +1,196 @@
 package bulkload
 
 import (
-	"bufio"
 	"bytes"
-	"encoding/csv"
 	"errors"
 	"fmt"
-	"io"
+	"strings"
+	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
+	"github.com/rocketcycle/rocketcycle/internal/core/handlerctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// maxLineBytes is the maximum length of a line of JSON. It leaves room for the largest instance.
-const maxLineBytes = 16 << 20
+// Format settles what a file cannot say itself. A value that depends on an unset field is refused.
+type Format struct {
+	// DecimalMark is "." or ",". The other one then separates thousands.
+	DecimalMark string
+	// DateOrder is "dmy" or "mdy", for dates such as 04/03/2024.
+	DateOrder string
+	// Zone applies to times without an offset.
+	Zone *time.Location
+}
 
-// byteOrderMark begins the files of Excel and other Windows programs.
-const byteOrderMark = "\uFEFF"
-
-// File holds the instances to create. If its first character is "{", it has one JSON object on each line. Otherwise it
-// is CSV, and its first line names the fields.
+// File holds the instances to create.
 type File struct {
-	Model   *admin.Model
-	Content io.ReadSeeker
+	concern string
+	rows    []row
+	// order has the indexes of the rows in the order of their creation.
+	order []int
 }
 
 // row is an instance in a file.
 type row struct {
 	// line is the number of the line on which it begins, from 1.
-	line     int
-	key      string
-	instance proto.Message
+	line  int
+	key   string
+	value []byte
+	// parents has the keys of the same Concern to which it refers.
+	parents []string
+	// tied is true if the row must be in the same transaction as the one before it in File.order.
+	tied bool
 }
 
-// Check reads the whole file, and returns the number of its rows. It calls bad for each row that cannot be decoded or
-// repeats a key, and then returns an error.
-func (f File) Check(bad func(line int, err error)) (rows int, _ error) {
-	// A resumed load could not tell the second row with a key from one that it has created already.
-	lines := map[string]int{}
-	failures := 0
-	err := f.each(func(r row, err error) error {
-		if first, repeated := lines[r.key]; err == nil && repeated {
-			err = fmt.Errorf("the key %q is also on line %d", r.key, first)
-		}
-		if err == nil {
-			lines[r.key] = r.line
-			return nil
-		}
-		bad(r.line, err)
-		failures++
-		if failures == maxFailures {
-			return fmt.Errorf("the file has at least %d invalid rows", maxFailures)
-		}
-		return nil
-	})
-	switch {
+// Rows returns the number of rows.
+func (f *File) Rows() int { return len(f.rows) }
+
+// reader is the state of Read.
+type reader struct {
+	concern rkcyimpl.Concern
+	message protoreflect.MessageDescriptor
+	key     key
+	cells   cells
+	bad     func(line int, err error)
+	now     time.Time
+
+	rows []row
+	// index has the position in rows of each key.
+	index    map[string]int
+	failures int
+}
+
+// Read decodes a file of instances of a Concern. It is JSON if it begins with a brace or a bracket, and otherwise CSV.
+// Read calls bad for each row that is malformed or repeats a key, and then returns an error.
+func Read(c rkcyimpl.Concern, data []byte, format Format, bad func(line int, err error)) (*File, error) {
+	message := c.New().ProtoReflect().Descriptor()
+	r := &reader{
+		concern: c, message: message, key: keyOf(message), cells: cells{Format: format}, bad: bad, now: time.Now(),
+		index: map[string]int{},
+	}
+	text := reload.Text(data)
+	if !bytes.Contains(text, []byte("\n")) { // Excel's "CSV (Macintosh)"
+		text = bytes.ReplaceAll(text, []byte("\r"), []byte("\n"))
+	}
+	read := r.readCSV
+	if startsJSON.Match(text) {
+		read = r.readJSON
+	}
+	switch err := read(text); {
 	case err != nil:
-		return 0, err
-	case failures > 0:
-		return 0, errors.New("the file has invalid rows")
-	case len(lines) == 0:
-		return 0, errors.New("the file has no rows")
+		return nil, err
+	case r.failures > 0:
+		return nil, errors.New("the file has invalid rows")
+	case len(r.rows) == 0:
+		return nil, errors.New("the file has no rows")
 	}
-	return len(lines), nil
+	order, err := parentsFirst(r.rows, r.index)
+	if err != nil {
+		return nil, err
+	}
+	return &File{concern: c.Name, rows: r.rows, order: order}, nil
 }
 
-// each calls visit for every row, from the start of the file. A row that cannot be decoded has only its line, and comes
-// with an error. each stops if visit returns an error.
-func (f File) each(visit func(row, error) error) error {
-	if _, err := f.Content.Seek(0, io.SeekStart); err != nil {
-		return err
-	}
-	in := bufio.NewReader(f.Content)
-	start, _ := in.Peek(in.Size()) // a short file is no error, and the next read reports any other
-	if bytes.HasPrefix(start, []byte("\xff\xfe")) || bytes.HasPrefix(start, []byte("\xfe\xff")) {
-		return errors.New("the file is encoded in UTF-16; save it as UTF-8")
-	}
-	start, marked := bytes.CutPrefix(start, []byte(byteOrderMark))
-	start = bytes.TrimSpace(start)
-	if bytes.HasPrefix(start, []byte("[")) {
-		return errors.New("the file is a JSON array; put one object on each line instead, as \"jq -c '.[]'\" does")
-	}
-	read := f.eachRecord
-	if bytes.HasPrefix(start, []byte("{")) {
-		read = f.eachObject
-	}
-	if marked {
-		_, _ = in.Discard(len(byteOrderMark)) // it is in the buffer
-	}
-	return read(in, visit)
+// draft is an instance whose cells are being read.
+type draft struct {
+	instance protoreflect.Message
+	keyParts []string
 }
 
-func (f File) decode(line int, object []byte) (row, error) {
-	instance, key, err := f.Model.Decode(object)
-	return row{line, key, instance}, err
+func (r *reader) newDraft() draft {
+	d := draft{instance: r.concern.New().ProtoReflect()}
+	if len(r.key.parts) > 0 {
+		d.keyParts = make([]string, len(r.key.parts))
+	}
+	return d
 }
 
-// eachObject is each for JSON Lines.
-func (f File) eachObject(in io.Reader, visit func(row, error) error) error {
-	lines := bufio.NewScanner(in)
-	lines.Buffer(nil, maxLineBytes)
-	line := 1
-	for ; lines.Scan(); line++ {
-		object := bytes.TrimSpace(lines.Bytes())
-		if len(object) == 0 {
-			continue
-		}
-		if err := visit(f.decode(line, object)); err != nil {
-			return err
-		}
+// add adds a row, or reports it if its cells had an error or it is invalid as a whole. It returns an error to end Read.
+func (r *reader) add(line int, d draft, err error) error {
+	if err == nil {
+		err = r.keep(line, d)
 	}
-	if err := lines.Err(); err != nil {
-		return fmt.Errorf("line %d: %w", line, err)
+	if err == nil {
+		return nil
+	}
+	r.bad(line, err)
+	r.failures++
+	if r.failures == maxFailures {
+		return fmt.Errorf("the file has at least %d invalid rows", maxFailures)
 	}
 	return nil
 }
 
-// eachRecord is each for CSV.
-func (f File) eachRecord(in io.Reader, visit func(row, error) error) error {
-	records := csv.NewReader(in)
-	records.ReuseRecord = true
-	header, err := records.Read()
-	if errors.Is(err, io.EOF) {
-		return nil
-	} else if err != nil {
+func (r *reader) keep(line int, d draft) error {
+	if err := r.key.join(d); err != nil {
 		return err
 	}
-	columns, err := f.Model.Columns(header)
-	if err != nil {
-		return fmt.Errorf("the header: %w", err)
+	instance := d.instance.Interface()
+	key := strings.Clone(r.concern.KeyOf(instance)) // it would keep its whole line in memory
+	if err := txnlimit.CheckKey(key); err != nil {
+		return fmt.Errorf("%w; every row needs its own value of %s", err, r.key.field.Name())
 	}
-	for {
-		texts, err := records.Read()
-		if errors.Is(err, io.EOF) {
+	// A resumed load could not tell the second row with a key from one that it has created already.
+	if first, repeated := r.index[key]; repeated {
+		return fmt.Errorf("the key %q is also on line %d; remove one of the rows, or change its key", key, r.rows[first].line)
+	}
+	value, err := codec.Marshal(instance) // before fit, whose defaults are for the transaction to set
+	if err != nil {
+		return err
+	}
+	if limit := txnlimit.InstanceBytes(txnlimit.MaxRecordBytes); len(value) > limit {
+		return fmt.Errorf("the row has %d bytes, but an instance can have at most %d", len(value), limit)
+	}
+	if err := r.fit(key, instance); err != nil {
+		return err
+	}
+	kept := row{line: line, key: key, value: value}
+	for _, reference := range r.concern.References {
+		if reference.Concern == r.concern.Name {
+			kept.parents = append(kept.parents, strings.Clone(reference.Key(instance)))
+		}
+	}
+	r.index[key] = len(r.rows)
+	r.rows = append(r.rows, kept)
+	return nil
+}
+
+// fit returns an error if the table could not store an instance. The create command would refuse it too, but only after
+// the load has created other rows.
+func (r *reader) fit(key string, instance proto.Message) error {
+	if r.concern.Fit == nil {
+		return nil
+	}
+	err := r.concern.Fit(r.now, instance)
+	if err != nil && r.concern.ValidateCreate != nil { // it may supply what the row lacks
+		if !r.validate(key, instance) {
 			return nil
 		}
-		if syntax, ok := errors.AsType[*csv.ParseError](err); ok {
-			if err := visit(row{line: syntax.StartLine}, syntax.Err); err != nil {
-				return err
-			}
-			continue
-		} else if err != nil {
-			return err
-		}
-		r := row{}
-		r.line, _ = records.FieldPos(0)
-		object, err := admin.Object(columns, texts, false)
-		if err == nil {
-			r, err = f.decode(r.line, object)
-		}
-		if err := visit(r, err); err != nil {
-			return err
-		}
+		err = r.concern.Fit(r.now, instance)
 	}
+	if err == nil {
+		return nil
+	}
+	field := r.message.Fields().ByName(protoreflect.Name(txn.AsError(err).Details[errdetail.Field]))
+	if field != nil && !instance.ProtoReflect().Has(field) {
+		return fmt.Errorf("%s is empty, but the field is not optional; fill in a value", field.Name())
+	}
+	return err
+}
+
+// validate lets ValidateCreate modify an instance. It reports false if that panics, as it may without the configuration
+// that only a processor has. Its verdict is left to the processor for the same reason.
+func (r *reader) validate(key string, instance proto.Message) (returned bool) {
+	defer func() { _ = recover() }()
+	ctx := handlerctx.New(handlerctx.Inputs{Concern: r.concern.Name, Key: key, Effective: r.now})
+	_ = r.concern.ValidateCreate(concern.Context(ctx), instance)
+	return true
 }

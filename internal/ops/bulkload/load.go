@@ -1,17 +1,10 @@
-// Package bulkload creates the instances in a file of JSON Lines or CSV, several hundred in each transaction.
-//
-// A load keeps no state. Every row has a key, and the built-in create refuses a key that exists, so no row can be stored
-// twice, however often and however late a load is repeated.
-//
-// The package must not depend on Kafka or PostgreSQL.
 package bulkload
 
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
-
-	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
@@ -19,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 const (
@@ -30,35 +24,40 @@ const (
 	batchesPerAwait = 20
 	// maxFailures is the number of bad rows at which a load gives up.
 	maxFailures = 100
-	// repeatedRows is the number of consecutive rows with existing keys from which a load takes itself for a repetition.
-	repeatedRows = 10
 )
 
 // Counts says what has become of the rows so far.
 type Counts struct {
 	// Created is the number of instances that this run has created.
 	Created int
-	// Skipped is the number of rows whose keys existed already.
+	// Skipped is the number of rows that an earlier load has created, or whose keys existed already.
 	Skipped int
-	// Failed is the number of rows that the application has refused.
+	// Deleted is the number of skipped rows that have been deleted since.
+	Deleted int
+	// Failed is the number of rows that were refused.
 	Failed int
 }
 
 // String describes the counts without naming any row.
 func (c Counts) String() string {
+	if c.Deleted > 0 {
+		return fmt.Sprintf("%d created, %d skipped (%d deleted since an earlier load), %d failed", c.Created, c.Skipped, c.Deleted, c.Failed)
+	}
 	return fmt.Sprintf("%d created, %d skipped, %d failed", c.Created, c.Skipped, c.Failed)
 }
 
-// Load is one run over a file. All fields are required, except Resume.
+// Load is one run over a file. All fields are required, except Resume and Recreate.
 type Load struct {
-	// File must have passed its Check.
-	File File
+	File *File
 	// Runner should yield to other writes; see txnsubmit.Client.Background.
-	Runner txn.Runner
+	Runner   txn.Runner
+	Database Database
 	// Await waits until the primary database has all acknowledged changes of the Concern.
 	Await func(context.Context) error
-	// Resume skips the rows whose keys exist. Otherwise they fail, and a series of them stops the load.
+	// Resume skips the rows that exist or have been deleted. Otherwise they prevent the load.
 	Resume bool
+	// Recreate creates rows even if they have been deleted.
+	Recreate bool
 	// Progress is called after each batch, Bad for each row that has failed, and Waiting for each error that the load
 	// is about to wait out.
 	Progress func(Counts)
@@ -66,92 +65,112 @@ type Load struct {
 	Waiting  func(error)
 
 	counts Counts
+	// fates has an entry for each row of the file.
+	fates []fate
+	// refused is the number of rows that the application has refused.
+	refused int
 }
 
-// Run creates the instances in the order of the file, and returns once the database has them. A row that fails does not
-// keep the others from being created, and is no error.
+// Run creates the rows that Prepare has chosen, and returns once the database has them. A row that fails does not keep
+// the others from being created, and is no error.
 func (l *Load) Run(ctx context.Context) (Counts, error) {
-	var batch []row
-	size, batches := 0, 0
-	err := l.File.each(func(r row, err error) error {
-		if err != nil {
-			return fmt.Errorf("the file has changed since it was checked: line %d: %w", r.line, err)
+	todo := slices.DeleteFunc(slices.Clone(l.File.order), func(i int) bool { return l.fates[i] != left })
+	for batches := 1; len(todo) > 0; batches++ {
+		n := l.batchSize(todo)
+		if err := l.store(ctx, todo[:n]); err != nil {
+			return l.counts, err
 		}
-		batch = append(batch, r)
-		size += proto.Size(r.instance)
-		if len(batch) < batchRows && size < batchBytes {
-			return nil
-		}
-		if err := l.store(ctx, batch); err != nil {
-			return err
-		}
+		todo = todo[n:]
 		l.Progress(l.counts)
-		batch = batch[:0]
-		size = 0
-		batches++
-		if batches%batchesPerAwait != 0 {
-			return nil
+		if batches%batchesPerAwait != 0 && len(todo) > 0 {
+			continue
 		}
-		return l.retry(ctx, l.Await)
-	})
-	if err == nil && len(batch) > 0 {
-		err = l.store(ctx, batch)
+		if err := l.retry(ctx, l.Await); err != nil {
+			return l.counts, err
+		}
 	}
-	if err == nil {
-		err = l.retry(ctx, l.Await)
+	return l.counts, nil
+}
+
+// batchSize returns how many of the rows go into the next transaction.
+func (l *Load) batchSize(todo []int) int {
+	size := 0
+	for n, i := range todo {
+		r := &l.File.rows[i]
+		if !r.tied && (n >= batchRows || size >= batchBytes) {
+			return n
+		}
+		size += len(r.value)
 	}
-	return l.counts, err
+	return len(todo)
 }
 
 // store creates rows in one transaction. If that fails, it stores each half on its own, until it has found the rows that
 // are to blame. The error alone cannot tell: that of a unique field or a reference names another instance.
-func (l *Load) store(ctx context.Context, rows []row) error {
-	failure := l.call(ctx, txn.CommandCreate, rows)
+func (l *Load) store(ctx context.Context, batch []int) error {
+	failure := l.create(ctx, batch)
 	switch {
 	case failure == nil:
-		l.counts.Created += len(rows)
+		l.settle(batch, stored)
+		l.counts.Created += len(batch)
 		return nil
+	case isUnknown(failure) || ctx.Err() != nil:
+		l.settle(batch, unsure)
+		return failure
 	case !blamesRows(failure):
 		return failure
 	}
-	if (l.Resume || len(rows) >= repeatedRows) && txn.CodeOf(failure) == errcode.AlreadyExists {
-		switch err := l.call(ctx, txn.CommandRead, rows); {
-		case err == nil && !l.Resume:
-			return txn.Errorf(errcode.FailedPrecondition,
-				"stopped at line %d, because the keys of the next %d rows exist already", rows[0].line, len(rows))
-		case err == nil:
-			l.counts.Skipped += len(rows)
-			return nil
-		case !blamesRows(err):
+	if half := l.middle(batch); half > 0 {
+		if err := l.store(ctx, batch[:half]); err != nil {
 			return err
 		}
+		return l.store(ctx, batch[half:])
 	}
-	if half := len(rows) / 2; half > 0 {
-		if err := l.store(ctx, rows[:half]); err != nil {
-			return err
-		}
-		return l.store(ctx, rows[half:])
+	line := l.File.rows[batch[0]].line
+	if len(batch) > 1 {
+		failure = fmt.Errorf("one of %d rows that refer to each other was refused: %s", len(batch), txn.AsError(failure).Message)
 	}
-	l.Bad(rows[0].line, failure)
-	l.counts.Failed++
-	if l.counts.Failed == maxFailures {
+	l.Bad(line, failure)
+	l.counts.Failed += len(batch)
+	l.refused++
+	if l.refused == maxFailures {
 		return txn.Errorf(errcode.FailedPrecondition,
-			"stopped at line %d, because %d rows have failed; correct those that are invalid", rows[0].line, maxFailures)
+			"stopped at line %d, because %d rows have failed; correct those that are invalid", line, maxFailures)
 	}
 	return nil
 }
 
-// call runs a built-in command for all rows in one transaction.
-func (l *Load) call(ctx context.Context, command string, rows []row) error {
-	steps := make([]txn.Step, len(rows))
-	for i, r := range rows {
-		steps[i] = l.File.Model.Step(r.key, command, nil).Step
-		if command == txn.CommandCreate {
-			steps[i].Payload = r.instance
+func (l *Load) settle(batch []int, as fate) {
+	for _, i := range batch {
+		l.fates[i] = as
+	}
+}
+
+// middle returns a position near the middle at which a batch can be split, or 0 if it cannot.
+func (l *Load) middle(batch []int) int {
+	for n := max(len(batch)/2, 1); n < len(batch); n++ {
+		if !l.File.rows[batch[n]].tied {
+			return n
+		}
+	}
+	n := len(batch) / 2
+	for n > 0 && l.File.rows[batch[n]].tied {
+		n--
+	}
+	return n
+}
+
+// create runs the built-in create command for all rows in one transaction.
+func (l *Load) create(ctx context.Context, batch []int) error {
+	list := &rkcyv1.StepList{Steps: make([]*rkcyv1.Step, len(batch))}
+	for n, i := range batch {
+		r := &l.File.rows[i]
+		list.Steps[n] = &rkcyv1.Step{
+			Concern: l.File.concern, Key: r.key, Command: txn.CommandCreate, Access: rkcyv1.Access_ACCESS_WRITE, Payload: r.value,
 		}
 	}
 	return l.retry(ctx, func(ctx context.Context) error {
-		_, err := l.Runner.Run(ctx, txnfunc.List(steps...).Step)
+		_, err := l.Runner.Run(ctx, txn.Step{Function: txnfunc.ListName, Payload: list})
 		return err
 	})
 }

@@ -1,4 +1,4 @@
-package bulkload_test
+package bulkload
 
 import (
 	"context"
@@ -10,58 +10,31 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
-	"github.com/rocketcycle/rocketcycle/internal/ops/bulkload"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// fileOf returns a file of instances with the key "value" and the field "owner".
-func fileOf(t *testing.T, content string) bulkload.File {
-	t.Helper()
-	model, err := admin.Types{Concerns: map[string]admin.Messages{"entry": {
-		Instance: func() proto.Message { return &rkcyv1.UniqueEntry{} },
-		KeyOf:    func(m proto.Message) string { return m.(*rkcyv1.UniqueEntry).GetValue() },
-	}}}.Model("entry")
-	if err != nil {
-		t.Fatal(err)
-	}
-	return bulkload.File{Model: model, Content: strings.NewReader(content)}
-}
-
-func TestCheckNamesTheLinesOfBadRows(t *testing.T) {
-	for content, want := range map[string]string{
-		"\uFEFFvalue,owner\r\na,\"two\r\nlines\"\r\nb,\r\n":     "2 rows",
-		"\uFEFF{\"value\": \"a\"}\r\n\r\n{\"value\": \"b\"}":    "2 rows",
-		"value,owner\na,\"two\nlines\"\nb\n,x\na,y\nc,\"open\n": "4 5 6 7 the file has invalid rows",
-		"{\"value\": \"a\"}\n\n{\"valu\": 1}\n{\n":              "3 4 the file has invalid rows",
-		"value,ownr\na,b\n":    `the header: UniqueEntry has no field "ownr"`,
-		"value,owner\n":        "the file has no rows",
-		"[{\"value\": \"a\"}]": "the file is a JSON array",
-		"\xff\xfev\x00":        "the file is encoded in UTF-16",
-	} {
-		got := ""
-		rows, err := fileOf(t, content).Check(func(line int, _ error) { got += fmt.Sprint(line, " ") })
-		if err != nil {
-			got += err.Error()
-		} else {
-			got += fmt.Sprint(rows, " rows")
-		}
-		if !strings.HasPrefix(got, want) {
-			t.Errorf("%q: got %s, want %s", content, got, want)
-		}
-	}
-}
-
-// table is a txn.Runner for lists of creates and reads. It refuses the keys that begin with "bad".
+// table is the txn.Runner, the Database and the audit log of loads of persons. It refuses a boss who does not exist.
 type table struct {
-	keys map[string]bool
+	t       *testing.T
+	person  rkcyimpl.Concern
+	keys    map[string]bool
+	deleted logrecord.DeletedVersions
+	audit   []*rkcyv1.Operation
 	// sizes has the number of steps of each transaction that has created rows.
-	sizes []int
+	sizes  []int
+	awaits int
 	// faults has the errors of the next transactions. One with an unknown outcome takes effect.
 	faults []error
+}
+
+func newTable(t *testing.T) *table {
+	t.Helper()
+	return &table{t: t, person: labConcern(t, "Person"), keys: map[string]bool{}, deleted: logrecord.DeletedVersions{}}
 }
 
 var errUnknown = txn.Errorf(errcode.DeadlineExceeded, "no response").With(errdetail.Outcome, errdetail.OutcomeUnknown)
@@ -70,83 +43,155 @@ func (d *table) Run(_ context.Context, s txn.Step) (_ *txn.Result, fault error) 
 	if len(d.faults) > 0 {
 		fault, d.faults = d.faults[0], d.faults[1:]
 	}
-	if txn.CodeOf(fault) == errcode.Unavailable {
+	if fault != nil && !isUnknown(fault) {
 		return nil, fault
 	}
 	steps := s.Payload.(*rkcyv1.StepList).GetSteps()
+	created := map[string]bool{"": true}
 	for _, step := range steps {
-		switch exists := d.keys[step.GetKey()]; {
-		case s.ReadOnly() && !exists:
-			return nil, txn.Errorf(errcode.NotFound, "missing")
-		case !s.ReadOnly() && exists:
-			return nil, txn.Errorf(errcode.AlreadyExists, "exists")
-		case strings.HasPrefix(step.GetKey(), "bad"):
-			return nil, txn.Errorf(errcode.InvalidArgument, "invalid")
+		created[step.GetKey()] = true
+	}
+	for _, step := range steps {
+		person := d.person.New()
+		if err := proto.Unmarshal(step.GetPayload(), person); err != nil || d.keys[step.GetKey()] {
+			d.t.Fatalf("%s exists, or is malformed: %v", step.GetKey(), err)
+		}
+		if boss := d.person.References[0].Key(person); !d.keys[boss] && !created[boss] {
+			return nil, txn.Errorf(errcode.FailedPrecondition, "no boss")
 		}
 	}
-	if !s.ReadOnly() {
-		d.sizes = append(d.sizes, len(steps))
-		for _, step := range steps {
-			d.keys[step.GetKey()] = true
-		}
+	d.sizes = append(d.sizes, len(steps))
+	for _, step := range steps {
+		d.keys[step.GetKey()] = true
 	}
 	return &txn.Result{}, fault
 }
 
-// load loads n rows, and returns the counts and the lines of the failures. The rows on the lines in bad are invalid.
-func (d *table) load(t *testing.T, resume bool, n int, bad ...int) (report string, awaits int, _ error) {
-	t.Helper()
-	var content strings.Builder
-	content.WriteString("value\n")
-	for line := 2; line < n+2; line++ {
-		if slices.Contains(bad, line) {
-			content.WriteString("bad")
+func (d *table) Load(_ context.Context, _ string, keys []string) (map[string]*rkcyv1.Instance, error) {
+	found := map[string]*rkcyv1.Instance{}
+	for _, key := range keys {
+		if d.keys[key] {
+			found[key] = &rkcyv1.Instance{Version: 1}
 		}
-		fmt.Fprintln(&content, line)
 	}
+	return found, nil
+}
+
+func (d *table) LoadDeleted(context.Context, string) (logrecord.DeletedVersions, error) {
+	return d.deleted, nil
+}
+
+func (d *table) remove(keys ...string) {
+	for _, key := range keys {
+		delete(d.keys, key)
+		d.deleted[logrecord.GroupOf(key)] = 1
+	}
+}
+
+// persons returns a file whose keys are the numbers of their lines. bosses has the references, by line.
+func persons(n int, bosses map[int]string) string {
+	var content strings.Builder
+	content.WriteString("id,boss\n")
+	for line := 2; line < n+2; line++ {
+		fmt.Fprintf(&content, "%d,%s\n", line, bosses[line])
+	}
+	return content.String()
+}
+
+// want runs a load, and checks the start of its counts, the lines of its failures, and its error.
+func (d *table) want(want string, l Load, content string) {
+	d.t.Helper()
 	var lines []int
-	l := bulkload.Load{
-		File: fileOf(t, content.String()), Runner: d, Resume: resume,
-		Await:    func(context.Context) error { awaits++; return nil },
-		Progress: func(bulkload.Counts) {},
-		Bad:      func(line int, _ error) { lines = append(lines, line) },
-		Waiting:  func(error) {},
+	l.Bad = func(line int, _ error) { lines = append(lines, line) }
+	l.Runner, l.Database = d, d
+	l.Await = func(context.Context) error { d.awaits++; return nil }
+	l.Progress, l.Waiting = func(Counts) {}, func(error) {}
+	var err error
+	l.File, err = Read(d.person, []byte(content), Format{}, l.Bad)
+	if err == nil {
+		err = l.Prepare(d.t.Context(), d.audit)
 	}
-	counts, err := l.Run(t.Context())
-	return fmt.Sprint(counts, lines[:min(len(lines), 3)]), awaits, err
+	got := ""
+	if err == nil {
+		var counts Counts
+		counts, err = l.Run(d.t.Context())
+		got = fmt.Sprint(counts, lines, " ")
+		d.audit = append(d.audit, &rkcyv1.Operation{Action: Action, Subject: l.File.Subject(), Outcome: l.Outcome()})
+	}
+	if err != nil {
+		got += txn.AsError(err).Message
+	} else {
+		got += "ok"
+	}
+	if !strings.Contains(got, want) {
+		d.t.Errorf("got %s, want %s", got, want)
+	}
 }
 
 func TestLoadPacksRowsAndWaitsForTheDatabase(t *testing.T) {
-	d := &table{keys: map[string]bool{}}
-	got, awaits, err := d.load(t, false, 20_100)
-	want := append(slices.Repeat([]int{500}, 40), 100)
-	if err != nil || !slices.Equal(d.sizes, want) || awaits != 3 {
-		t.Errorf("%s, %v: transactions of %v rows, and %d waits", got, err, d.sizes, awaits)
+	d := newTable(t)
+	d.want("20100 created, 0 skipped, 0 failed [] ok", Load{}, persons(20_100, nil))
+	if want := append(slices.Repeat([]int{500}, 40), 100); !slices.Equal(d.sizes, want) || d.awaits != 4 {
+		t.Errorf("transactions of %v rows, and %d waits", d.sizes, d.awaits)
 	}
 }
 
 func TestLoadWaitsOutAnOutageButStopsAtAnUnknownOutcome(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
+		d := newTable(t)
 		down := txn.Errorf(errcode.Unavailable, "down")
-		d := &table{keys: map[string]bool{}, faults: []error{down, down, nil, errUnknown}}
-		if got, _, err := d.load(t, false, 1200); err == nil || got != "500 created, 0 skipped, 0 failed []" {
-			t.Errorf("the first run: %s, %v", got, err)
-		}
-		if got, _, err := d.load(t, true, 1200); err != nil || got != "200 created, 1000 skipped, 0 failed []" {
-			t.Errorf("the resumed run: %s, %v", got, err)
-		}
+		d.faults = []error{down, down, nil, errUnknown}
+		d.want("500 created, 0 skipped, 0 failed [] no response", Load{}, persons(1200, nil))
+		d.want("200 created, 1000 skipped, 0 failed [] ok", Load{Resume: true}, persons(1200, nil))
 	})
 }
 
 func TestLoadCreatesAllButTheBadRows(t *testing.T) {
-	d := &table{keys: map[string]bool{"9": true}}
-	if got, _, err := d.load(t, false, 1200, 2, 777); err != nil || got != "1197 created, 0 skipped, 3 failed [2 9 777]" {
-		t.Errorf("the first run: %s, %v", got, err)
+	d := newTable(t)
+	d.want("1198 created, 0 skipped, 2 failed [2 777] ok", Load{}, persons(1200, map[int]string{2: "nobody", 777: "nobody"}))
+	d.want(`nothing was loaded, because of line 3: "3" exists already; pass --resume`, Load{}, persons(1200, nil))
+	d.want("1 created, 1198 skipped, 1 failed [2] ok", Load{Resume: true}, persons(1200, map[int]string{2: "nobody"}))
+}
+
+func TestForwardReferencesLoadAtAnySize(t *testing.T) {
+	star, chain, ring := map[int]string{}, map[int]string{}, map[int]string{6001: "2"}
+	for line := 2; line < 6001; line++ {
+		star[line] = "6001"
+		chain[line] = fmt.Sprint(line + 1)
+		ring[line] = chain[line]
 	}
-	if got, _, err := d.load(t, true, 1200, 2); err != nil || got != "1 created, 1198 skipped, 1 failed [2]" {
-		t.Errorf("after a correction: %s, %v", got, err)
+	newTable(t).want("6000 created, 0 skipped, 0 failed [] ok", Load{}, persons(6000, star))
+	newTable(t).want("6000 created, 0 skipped, 0 failed [] ok", Load{}, persons(6000, chain))
+	newTable(t).want("line 2: 6000 rows refer to each other in a cycle", Load{}, persons(6000, ring))
+	// Neither the end of a batch nor the search for a bad row may split a cycle.
+	cycles := map[int]string{2: "2", 250: "900", 900: "250", 499: "1000", 1000: "1100", 1100: "499", 300: "nobody"}
+	newTable(t).want("1199 created, 0 skipped, 1 failed [300] ok", Load{}, persons(1200, cycles))
+}
+
+func TestRepeatedLoadLeavesDeletedRowsDeleted(t *testing.T) {
+	d := newTable(t)
+	file := persons(3, nil)
+	d.want("3 created", Load{}, file)
+	d.remove("2", "3", "4")
+	d.want(`line 2: "2" has been deleted since an earlier load`, Load{}, file)
+	d.want(`line 2: "4" may have been deleted`, Load{}, "id\n4\n2\n")
+	d.want("0 created, 3 skipped (3 deleted since an earlier load), 0 failed [] ok", Load{Resume: true}, file)
+	d.want("2 created, 3 skipped (3 deleted since an earlier load), 0 failed [] ok", Load{Resume: true}, persons(5, nil))
+
+	d.audit = nil // the entries have expired
+	d.want("1 created, 2 skipped, 3 failed [2 3 4] ok", Load{Resume: true}, persons(6, nil))
+	d.want("0 created, 3 skipped, 3 failed [2 3 4] ok", Load{Resume: true}, persons(6, nil))
+	d.want("3 created, 3 skipped, 0 failed [] ok", Load{Resume: true, Recreate: true}, persons(6, nil))
+}
+
+func TestLoadResumesWhereEveryKeyMayHaveBeenDeleted(t *testing.T) {
+	d := newTable(t)
+	for group := range 1 << 16 {
+		d.deleted[logrecord.KeyGroup(group)] = 1
 	}
-	if got, _, err := d.load(t, false, 1200); err == nil || got != "1 created, 0 skipped, 14 failed [3 4 5]" {
-		t.Errorf("a repeat without Resume: %s, %v", got, err)
-	}
+	d.faults = []error{nil, errUnknown}
+	d.want("500 created", Load{}, persons(1200, nil))
+	d.remove("7", "700") // nobody knows whether the second batch was stored
+	d.want("200 created, 999 skipped (1 deleted since an earlier load), 1 failed [700] ok", Load{Resume: true}, persons(1200, nil))
+	d.want("2 created, 0 skipped, 0 failed [] ok", Load{}, "id\na\nb\n")
 }

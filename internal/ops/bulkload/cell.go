@@ -1,0 +1,246 @@
+package bulkload
+
+import (
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/jsonfield"
+	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
+)
+
+// parser converts the text of a cell to a value of its field, or to an invalid Value if it is blank. exact is true for
+// a string in JSON, which no spreadsheet has touched.
+type parser func(d draft, text string, exact bool) (protoreflect.Value, error)
+
+// cells makes the parsers for one file.
+type cells struct {
+	Format
+	// line is the line that is being read.
+	line  int
+	marks marks
+}
+
+var noValue protoreflect.Value
+
+// parserOf returns the parser of a column. field is the column's, or the value in its wrapper.
+func (s *cells) parserOf(c *column, field protoreflect.FieldDescriptor) parser {
+	if field.Cardinality() == protoreflect.Repeated {
+		return trimmed(c.parseJSON)
+	}
+	switch field.Kind() {
+	case protoreflect.StringKind:
+		return s.stringParser(c)
+	case protoreflect.BoolKind:
+		return trimmed(func(_ draft, text string, _ bool) (protoreflect.Value, error) {
+			b, err := parseBool(text)
+			return protoreflect.ValueOfBool(b), err
+		})
+	case protoreflect.EnumKind:
+		return trimmed(enumParser(field.Enum()))
+	case protoreflect.FloatKind, protoreflect.DoubleKind:
+		return trimmed(s.floatParser(c, field))
+	case protoreflect.BytesKind:
+		return trimmed(c.parseBytes)
+	case protoreflect.MessageKind, protoreflect.GroupKind:
+		return s.messageParser(c, field.Message())
+	default:
+		return trimmed(s.integerParser(field.Kind()))
+	}
+}
+
+// trimmed wraps the parser of a type in which spaces mean nothing.
+func trimmed(parse parser) parser {
+	return func(d draft, text string, exact bool) (protoreflect.Value, error) {
+		text = strings.TrimSpace(text)
+		if text == "" {
+			return noValue, nil
+		}
+		return parse(d, text, exact)
+	}
+}
+
+func (s *cells) messageParser(c *column, message protoreflect.MessageDescriptor) parser {
+	switch message.FullName() {
+	case "google.protobuf.Timestamp":
+		return trimmed(s.timestampParser(c))
+	case "google.protobuf.Duration", "google.protobuf.FieldMask":
+		return trimmed(c.parseJSONString)
+	case "google.protobuf.BytesValue":
+		return trimmed(c.parseBytes)
+	case "google.protobuf.Value":
+		return func(d draft, text string, exact bool) (protoreflect.Value, error) {
+			if exact || !json.Valid([]byte(text)) {
+				return c.parseJSONString(d, text, exact)
+			}
+			return c.parseJSON(d, text, exact)
+		}
+	}
+	if message.ParentFile().Path() != "google/protobuf/wrappers.proto" {
+		return trimmed(c.parseJSON)
+	}
+	inner := message.Fields().ByName("value")
+	parse := s.parserOf(c, inner)
+	return func(d draft, text string, exact bool) (protoreflect.Value, error) {
+		value, err := parse(d, text, exact)
+		if err != nil || !value.IsValid() {
+			return noValue, err
+		}
+		wrapper := c.holder(d).NewField(c.field)
+		wrapper.Message().Set(inner, value)
+		return wrapper, nil
+	}
+}
+
+// stringParser returns the parser of a string field, whose SQL column can make it a number, a date or a document.
+func (s *cells) stringParser(c *column) parser {
+	var respell func(string) (string, error)
+	switch typ := c.sqlType.GetType(); {
+	case len(c.sqlType.GetLabels()) > 0 && !strings.HasSuffix(typ, "[]"):
+		respell = func(text string) (string, error) { return labelOf(text, c.sqlType.GetLabels()), nil }
+	case c.form == nil, strings.HasPrefix(typ, "character"), typ == "public.citext":
+		return c.parseText
+	case strings.HasSuffix(typ, "[]"):
+	case typ == pgtype.Smallint, typ == pgtype.Integer, typ == pgtype.Bigint:
+		respell = s.integer
+	case strings.HasPrefix(typ, "numeric"):
+		respell = s.decimalOf(c)
+	case typ == pgtype.Boolean:
+		respell = func(text string) (string, error) {
+			b, err := parseBool(text)
+			return strconv.FormatBool(b), err
+		}
+	case typ == "date", strings.HasPrefix(typ, "time"):
+		respell = s.timeOf(typ)
+	}
+	return trimmed(func(_ draft, text string, _ bool) (_ protoreflect.Value, err error) {
+		if respell != nil {
+			text, err = respell(text)
+		}
+		if err == nil {
+			text, err = c.form(text)
+		}
+		return protoreflect.ValueOfString(text), err
+	})
+}
+
+func (c *column) parseText(_ draft, text string, exact bool) (_ protoreflect.Value, err error) {
+	switch {
+	case !exact && isRounded(text):
+		err = errRounded
+	case strings.IndexByte(text, 0) >= 0:
+		err = errors.New("a text cannot have a NUL character; remove it")
+	case c.form != nil:
+		text, err = c.form(text)
+	}
+	return protoreflect.ValueOfString(text), err
+}
+
+func parseBool(text string) (bool, error) {
+	switch strings.ToLower(text) {
+	case "true", "t", "yes", "y", "on", "1":
+		return true, nil
+	case "false", "f", "no", "n", "off", "0":
+		return false, nil
+	}
+	return false, errors.New("write true or false")
+}
+
+// labelOf returns the only label of which text is a spelling, or else text.
+func labelOf(text string, labels []string) string {
+	if slices.Contains(labels, text) {
+		return text
+	}
+	folded := fold(text)
+	similar := slices.DeleteFunc(slices.Clone(labels), func(label string) bool { return fold(label) != folded })
+	if len(similar) == 1 {
+		return similar[0]
+	}
+	return text
+}
+
+// enumParser accepts the number of a value, or any spelling of its name, with or without the enum's name before it.
+func enumParser(enum protoreflect.EnumDescriptor) parser {
+	var names []string
+	numbers := map[string]protoreflect.EnumNumber{}
+	for i := range enum.Values().Len() {
+		value := enum.Values().Get(i)
+		names = append(names, string(value.Name()))
+		numbers[string(value.Name())] = value.Number()
+		numbers[strconv.Itoa(int(value.Number()))] = value.Number()
+	}
+	return func(_ draft, text string, _ bool) (protoreflect.Value, error) {
+		number, known := numbers[text]
+		if !known {
+			number, known = numbers[labelOf(text, names)]
+		}
+		if !known {
+			number, known = numbers[labelOf(string(enum.Name())+text, names)]
+		}
+		if !known {
+			return noValue, fmt.Errorf("write one of %s", strings.Join(names, ", "))
+		}
+		return protoreflect.ValueOfEnum(number), nil
+	}
+}
+
+// parseBytes accepts base64, and PostgreSQL's hexadecimal format.
+func (c *column) parseBytes(d draft, text string, exact bool) (protoreflect.Value, error) {
+	digits, isHex := strings.CutPrefix(text, `\x`)
+	if !isHex {
+		return c.parseJSONString(d, text, exact)
+	}
+	raw, err := hex.DecodeString(digits)
+	if err != nil {
+		return noValue, errors.New(`write base64, or pairs of hexadecimal digits after \x`)
+	}
+	quoted, _ := json.Marshal(raw) // cannot fail for bytes
+	return c.parseJSON(d, string(quoted), exact)
+}
+
+func (c *column) parseJSONString(d draft, text string, exact bool) (protoreflect.Value, error) {
+	quoted, _ := json.Marshal(text) // cannot fail for a string
+	return c.parseJSON(d, string(quoted), exact)
+}
+
+// jsonPosition matches the start of protojson's errors. Their position is not one in the file.
+var jsonPosition = regexp.MustCompile(`^proto:[ \x{a0}]|\(line \d+:\d+\):[ \x{a0}]`)
+
+// parseJSON accepts the field's standard JSON form.
+func (c *column) parseJSON(d draft, text string, _ bool) (protoreflect.Value, error) {
+	if !json.Valid([]byte(text)) {
+		return noValue, errors.New(`write a list, a map or a message as JSON, such as ["a", "b"] or {"a": 1}`)
+	}
+	holder := c.holder(d)
+	object := fmt.Appendf(nil, "{%q:%s}", c.field.TextName(), text)
+	if err := protojson.Unmarshal(object, holder.Interface()); err != nil {
+		return noValue, errors.New(jsonPosition.ReplaceAllString(err.Error(), ""))
+	}
+	if err := jsonfield.CheckNumbers(object, holder.Descriptor()); err != nil || !holder.Has(c.field) {
+		return noValue, err
+	}
+	if strings.Contains(text, `\u0000`) {
+		if _, report, _ := codec.AppendReport(nil, holder.Interface()); report.CheckText() != nil {
+			return noValue, report.CheckText()
+		}
+	}
+	return holder.Get(c.field), nil
+}
+
+// holder returns an empty message of the type that has the column's field.
+func (c *column) holder(d draft) protoreflect.Message {
+	m := d.instance.New()
+	for _, field := range c.outer {
+		m = m.NewField(field).Message()
+	}
+	return m
+}
