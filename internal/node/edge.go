@@ -13,6 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
 	"github.com/rocketcycle/rocketcycle/internal/edge/server"
@@ -40,6 +41,8 @@ type edgeRole struct {
 	gateway  *gateway.Gateway // of server
 	runner   submit.Runner
 	database *query.Database
+	reader   *reads.Reader
+	members  *memberships.Cache // nil without memberships
 	reads    *reads.Service
 	push     *push.Service
 	triggers atomic.Pointer[trigger.Runner] // nil until the edge serves
@@ -49,9 +52,11 @@ type edgeRole struct {
 func (e *edgeRole) open() (err error) {
 	e.database = &query.Database{Target: e.targets[e.cfg.Platform.Primary().GetName()], Client: e.runner.Client, Published: e.currentConfig}
 	e.edgeID = newEdgeID()
+	e.reader = e.newReader()
+	e.members = memberships.New(e.rules, e.reader.Memberships)
 	e.reads = e.newReads()
 	e.push = e.newPush()
-	e.api.members = e.reads.Members()
+	e.api.members = e.members
 	operations, err := e.api.services(e.cfg.Platform.GetEdge().GetAdminApi())
 	if err != nil {
 		return err
@@ -67,7 +72,10 @@ func (e *edgeRole) open() (err error) {
 	cfg.Frontend = app.Frontend
 	cfg.Wrap = app.Wrap
 	cfg.Runner = serviceRunner{&e.runner, e.database}
-	cfg.Reads = e.reads
+	cfg.Reader, cfg.Reads, cfg.Members = e.reader, e.reads, e.members
+	if e.cfg.Platform.GetEdge().GetLeasedReads() {
+		cfg.Direct = e.reads.ReadDirectly
+	}
 	cfg.ID = e.id
 	cfg.Peers = e.peers
 	readService := service.Definition{
@@ -79,8 +87,6 @@ func (e *edgeRole) open() (err error) {
 		return err
 	}
 	e.gateway = e.server.Gateway()
-	e.gateway.SetMembers(e.reads.Members())
-	e.gateway.SetLeasedReader(e.reads.ReadLeased)
 	e.gateway.SetAuditor(e.api.auditReveal)
 	return nil
 }
@@ -125,8 +131,8 @@ func (e *edgeRole) run(ctx, core context.Context, router *topology.Router, c *co
 	e.processors.edge.Store(session)
 	e.server.SetServing(false)
 	c.supervise(core, "responses", session.Run)
-	if cache := e.reads.Members(); cache != nil {
-		c.Go(func() { cache.Run(core) })
+	if e.members != nil {
+		c.Go(func() { e.members.Run(core) })
 	}
 
 	serving, stop := context.WithCancel(ctx)

@@ -101,7 +101,7 @@ func (e *edgeRole) observe(i *telemetry.Instruments) {
 	i.Observe("rkcy.edge.websockets", func(s telemetry.Sample) { s(float64(e.gateway.Status().WebSockets)) })
 	i.Observe("rkcy.edge.waiting", func(s telemetry.Sample) { s(float64(e.runner.InFlight())) })
 	i.Observe("rkcy.edge.nodes", func(s telemetry.Sample) { s(float64(len(e.peers.Nodes()))) })
-	i.Observe("rkcy.edge.remote_reads", func(s telemetry.Sample) { s(float64(e.reads.RemoteReads())) })
+	i.Observe("rkcy.edge.remote_reads", func(s telemetry.Sample) { s(float64(e.reader.RemoteReads())) })
 	i.Observe("rkcy.live_queries", func(s telemetry.Sample) { s(float64(e.push.QueryStats().Queries)) })
 	i.Observe("rkcy.live_query.runs", func(s telemetry.Sample) { s(float64(e.push.QueryStats().Runs)) })
 	i.Observe("rkcy.live_query.runs.unchanged", func(s telemetry.Sample) { s(float64(e.push.QueryStats().Unchanged)) })

@@ -27,7 +27,7 @@ func (e *edgeRole) newPush() *push.Service {
 	return push.New(push.Config{
 		Logger:       e.cfg.Logger,
 		Rules:        e.rules,
-		Members:      e.reads.Members(),
+		Members:      e.members,
 		InstanceType: types.InstanceName,
 		Lists:        lists,
 		Run: func(ctx context.Context, step txn.Step, why rkcyv1.LiveRun) (*txn.Result, *rkcyv1.ReadSet, error) {

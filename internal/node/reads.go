@@ -6,7 +6,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
-	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -22,8 +21,17 @@ func (e *edgeRole) newReads() *reads.Service {
 		}
 	}
 	return reads.New(reads.Config{
-		Types: types, Rules: e.rules, MaxKeys: processor.MaxReadKeys, TransactionsOnly: !e.cfg.Platform.GetEdge().GetLeasedReads(),
-		Runner: &e.runner, Peers: e.peers, Database: listDatabase{e.database, e.rules}, Logger: e.cfg.Logger,
+		Reader: e.reader, Types: types, Rules: e.rules, Members: e.members, Database: listDatabase{e.database, e.rules}, Logger: e.cfg.Logger,
+	})
+}
+
+func (e *edgeRole) newReader() *reads.Reader {
+	// Memberships too must then come from transactions, or a stale one would hide even a transaction's result from a new member.
+	if !e.cfg.Platform.GetEdge().GetLeasedReads() {
+		return reads.NewReader(reads.ReaderConfig{Runner: &e.runner})
+	}
+	return reads.NewReader(reads.ReaderConfig{
+		Runner: &e.runner, Peers: e.peers, Logger: e.cfg.Logger,
 		Local: func(ctx context.Context, r tunnel.Read) ([]tunnel.Answer, error) {
 			if p := e.processors.current.Load(); p == nil || !p.Serves(r.Concern) {
 				return nil, nil

@@ -31,8 +31,6 @@ type Read struct {
 	Concern string
 	// Keys lists 1 to MaxReadKeys instance keys.
 	Keys []string
-	// CachedOnly refuses the keys that would need a query.
-	CachedOnly bool
 }
 
 // writeWait is the time for which a Read waits for locks and commits. After that, its keys are better off in a transaction,
@@ -134,8 +132,6 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 		case lookup.Absent: // the filter proves it, which saves the query
 			p.readHits.Add(1)
 			found[i] = at.result(ctx, r.Concern, key, &rkcyv1.Instance{})
-		case r.CachedOnly:
-			found[i].Err = errNeedsTransaction(r.Concern, key, "is not cached")
 		default:
 			misses = append(misses, miss{index: i, key: key, source: at, version: lookup.Version})
 		}
@@ -269,14 +265,19 @@ func (p *Processor) loadMisses(ctx context.Context, concern string, misses []mis
 	for i, m := range misses {
 		keys[i] = m.key
 	}
-	loading, cancel := context.WithTimeout(ctx, p.cfg.LoadTimeout)
-	defer cancel()
-	slices.Sort(keys)
+	p.readMisses.Add(uint64(len(misses)))
 	loaded := p.telemetry.miss(trace.SpanContextFromContext(ctx))
-	rows := p.load(loading, concern, slices.Compact(keys), nil)
-	loaded(concern, rows.Err != nil || len(rows.KeyErrs) > 0)
+	rows, ok := p.misses.load(ctx, concern, keys, func(ctx context.Context, keys []string) engine.Rows {
+		ctx, cancel := context.WithTimeout(ctx, p.cfg.LoadTimeout)
+		defer cancel()
+		return p.load(ctx, concern, keys, nil)
+	})
+	loaded(concern, !ok || rows.Err != nil || len(rows.KeyErrs) > 0)
 	for _, m := range misses {
-		p.readMisses.Add(1)
+		if !ok {
+			found[m.index].Err = errNeedsTransaction(concern, m.key, "is still being loaded")
+			continue
+		}
 		if err := rows.ErrOf(m.key); err != nil {
 			found[m.index].Err = err
 			continue

@@ -126,20 +126,18 @@ func TestDirectReadErrors(t *testing.T) {
 	if err != nil || found[0].Err != nil || txn.CodeOf(found[1].Err) != errcode.InvalidArgument {
 		t.Errorf("%v, %v", found, err)
 	}
-	// An instance that stays locked has to be read in a transaction, and so has one that is not cached.
+	// An instance that stays locked has to be read in a transaction.
 	tp := logrecord.TopicPartition{Topic: r.prefix + ".list.process"}
 	locked := cache.NewTable(tp)
 	p.views.open(tp, &servedView{view: locked.View(), worker: p.views.get(tp).worker})
 	id := txn.NewID()
 	locked.AddIntent("nobody", id)
-	found, err = p.Read(ctx, Read{Concern: "list", Keys: []string{"nobody", "cold"}, CachedOnly: true})
+	found, err = p.Read(ctx, Read{Concern: "list", Keys: []string{"nobody"}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for i, reason := range []string{"is being changed", "is not cached"} {
-		if e := txn.AsError(found[i].Err); e == nil || e.Details[errdetail.NotOwner] != "true" || !strings.Contains(e.Message, reason) {
-			t.Errorf("an instance that %s: %v", reason, found[i])
-		}
+	if e := txn.AsError(found[0].Err); e == nil || e.Details[errdetail.NotOwner] != "true" || !strings.Contains(e.Message, "being changed") {
+		t.Errorf("a locked instance: %v", found[0])
 	}
 	locked.RemoveIntent("nobody", id)
 	stop()

@@ -284,7 +284,8 @@ type Processor struct {
 	mu      sync.Mutex
 	workers []*worker
 
-	views viewSet
+	views  viewSet
+	misses missLoader
 	// readHits, readMisses and readLoads count the keys of direct reads; see engine.CacheStats.
 	readHits, readMisses, readLoads atomic.Uint64
 	// standby holds the copies of other processors' partitions.

@@ -133,7 +133,7 @@ func answerNotes(ctx context.Context, in any) (any, error) {
 		at, _ := ctx.Deadline()
 		return page(fmt.Sprint(time.Until(at) > 10*time.Minute)), nil
 	case "outage":
-		return nil, txn.Errorf(errcode.Unavailable, "partition 7 has no owner").With(errdetail.Owner, "node 7").
+		return nil, txn.Errorf(errcode.Unavailable, "partition 7 has no owner").With("owner", "node 7").
 			With(errdetail.Outcome, errdetail.OutcomeUnknown)
 	case "detail":
 		st, err := status.New(codes.FailedPrecondition, "see the note").WithDetails(

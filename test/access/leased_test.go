@@ -2,7 +2,6 @@ package access
 
 import (
 	"context"
-	"errors"
 	"testing"
 
 	"google.golang.org/grpc/codes"
@@ -51,7 +50,7 @@ func TestLeasedReadPairsInstanceWithMembership(t *testing.T) {
 	const admin, viewer, secret = teamv1.Role_ADMIN, teamv1.Role_VIEWER, "secret"
 	for name, c := range map[string]struct {
 		states []state
-		served bool // no schedule may need a transaction
+		served bool // the reader is entitled to every state
 	}{
 		"demoted, then written":     {states: []state{{"a", "acme", admin}, {"a", "acme", viewer}, {secret, "acme", viewer}}},
 		"erased, then promoted":     {states: []state{{secret, "acme", viewer}, {"b", "acme", viewer}, {"b", "acme", admin}}},
@@ -77,11 +76,10 @@ func TestLeasedReadPairsInstanceWithMembership(t *testing.T) {
 				}
 				history, last = append(history, next), next
 			}
-			// Each base-3 digit of schedule is the number of states that pass before one of the at most four reads.
+			// Each base-3 digit of schedule is the number of states that pass before one of the first four reads.
 			for schedule := range 81 {
 				at, rest := 0, schedule
-				service := reads.New(reads.Config{
-					Types: map[string]string{teamv1.InvoiceConcern: "team.v1.Invoice"}, Rules: rules,
+				reader := reads.NewReader(reads.ReaderConfig{
 					Local: func(_ context.Context, r tunnel.Read) ([]tunnel.Answer, error) {
 						at = min(at+rest%3, len(history)-1)
 						rest /= 3
@@ -90,10 +88,11 @@ func TestLeasedReadPairsInstanceWithMembership(t *testing.T) {
 						}
 						return []tunnel.Answer{{Instance: history[at][r.Concern]}}, nil
 					},
-					Route: func(string, string) (string, int32, error) { return "", 0, errors.ErrUnsupported },
 				})
+				service := reads.New(reads.Config{Reader: reader, Types: map[string]string{teamv1.InvoiceConcern: "team.v1.Invoice"}, Rules: rules})
 				ctx := txn.WithCaller(t.Context(), txn.Caller{ID: "jwt:alice", Name: "alice", EndUser: true})
-				result, ok := service.ReadLeased(ctx, teamv1.InvoiceConcern, "i")
+				result, _, failure := service.ReadDirectly(ctx, txn.Step{Concern: teamv1.InvoiceConcern, Key: "i"})
+				ok := failure == nil
 				got := &teamv1.Invoice{}
 				if err := proto.Unmarshal(result.Value, got); err != nil || got.GetText() == secret || c.served && !ok {
 					t.Errorf("schedule %d: got %v, served %v, error %v", schedule, got, ok, err)

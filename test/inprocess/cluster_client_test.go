@@ -12,9 +12,8 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// A client that reads directly from partition owners sees its own writes. After the owner stops,
-// the client falls back to its edge.
-func TestClientReadsDirectlyFromOwners(t *testing.T) {
+// A client sees its own writes through an edge that owns nothing, also after the owner has stopped.
+func TestClientReadsThroughAnotherEdge(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, allActive)
 	_, stopOwner := w.start(t, node.AllRoles())
@@ -24,16 +23,14 @@ func TestClientReadsDirectlyFromOwners(t *testing.T) {
 	w.characters(t, client(t, near), 100, "c1", "c2")
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	c, err := edgeclient.New(edgeclient.Config{Addrs: []string{near.GRPCAddr()}, AskOwners: true})
+	c, err := edgeclient.New(edgeclient.Config{Addrs: []string{near.GRPCAddr()}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	// Wait until the client reads from the owner directly. The result then has an empty Node field,
-	// because the read was not forwarded.
 	becomes(t, func(ctx context.Context) string {
 		out, err := c.Read(ctx, "character", "c1")
-		if err != nil || out[0].GetNode() != "" || out[0].GetThroughLog() {
+		if err != nil || out[0].GetNode() == "" || out[0].GetThroughLog() {
 			return fmt.Sprintf("the owner is not asked: %v, %v", out, err)
 		}
 		return ""
@@ -43,7 +40,7 @@ func TestClientReadsDirectlyFromOwners(t *testing.T) {
 	}
 	const gold = 99
 	out, err := c.Read(ctx, "character", "c1", "c2", "nobody")
-	if err != nil || out[0].GetNode() != "" || out[0].GetThroughLog() || out[2].GetVersion() != 0 || out[2].GetError() != nil {
+	if err != nil || out[0].GetNode() == "" || out[0].GetThroughLog() || out[2].GetVersion() != 0 || out[2].GetError() != nil {
 		t.Fatalf("%v, %v", out, err)
 	}
 	if got := goldIn(t, out[0]); got != gold {

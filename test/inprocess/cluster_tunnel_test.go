@@ -118,14 +118,6 @@ func TestRemoteReadsFallBackToLog(t *testing.T) {
 	if spared := counterOf(t, meter, "rkcy.edge.remote_reads"); spared < int64(remote) {
 		t.Errorf("%d reads are counted", spared)
 	}
-	// A client can request a redirect to the owner.
-	out, err := reads.Read(t.Context(), &edgev1.ReadRequest{
-		Concern: "character", Keys: []string{"c1"}, Redirect: true,
-	})
-	if d := out.GetResults()[0].GetError().GetDetails(); err != nil || d[errdetail.Owner] != owner.ID() ||
-		d[errdetail.OwnerGRPC] != owner.GRPCAddr() || d[errdetail.OwnerEpoch] == "" {
-		t.Errorf("%v, %v", out, err)
-	}
 	// Make a node advertise partitions that it does not own, as a former owner might.
 	liar, stopLiar := w.start(t, node.Roles{Edge: true})
 	defer stopLiar()

@@ -6,17 +6,21 @@ import (
 	"net/http"
 	"testing"
 
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	edgeclient "github.com/rocketcycle/rocketcycle/pkg/edge/client"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // getCharacter reads c1 over HTTP, and describes the response.
@@ -71,6 +75,15 @@ func (w *world) logSize(t *testing.T) (records int64) {
 	return records
 }
 
+// errorWithoutID returns the reason and the details of an error, with its message in place of its transaction's ID.
+func errorWithoutID(err error) *errdetails.ErrorInfo {
+	info := outcome.Info(status.Convert(err))
+	if info.GetMetadata() != nil {
+		info.Metadata[errdetail.TxnID] = err.Error()
+	}
+	return info
+}
+
 func TestReadOfCachedInstanceWritesNothing(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -89,6 +102,8 @@ func TestReadOfCachedInstanceWritesNothing(t *testing.T) {
 	if leased || wantTag == "" {
 		t.Fatalf("with leased_reads off: leased %v, tag %q, body %s", leased, wantTag, wantBody)
 	}
+	_, err := client(t, unleased).ReadCharacter(t.Context(), &rpgv1.ReadCharacterRequest{Id: "nobody"})
+	wantMissing := errorWithoutID(err)
 	for name, n := range map[string]*node.Node{"the owner's edge": owner, "another edge": remote} {
 		shared, err := edgeclient.New(edgeclient.Config{Addrs: []string{n.GRPCAddr()}})
 		if err != nil {
@@ -114,6 +129,10 @@ func TestReadOfCachedInstanceWritesNothing(t *testing.T) {
 					t.Fatalf("%s: %v, %v", name, got, err)
 				}
 				transactions += len(header.Get(edge.TxnIDKey))
+			}
+			_, err := client(t, n).ReadCharacter(t.Context(), &rpgv1.ReadCharacterRequest{Id: "nobody"})
+			if !proto.Equal(errorWithoutID(err), wantMissing) {
+				t.Fatalf("%s: a missing instance gives %v, want %v", name, errorWithoutID(err), wantMissing)
 			}
 			if written := w.logSize(t) - before; written > 0 || transactions > 0 {
 				return fmt.Errorf("%d records were written, and %d transactions have run", written, transactions)

@@ -40,60 +40,7 @@ func (r *Rule) Decode(value []byte) proto.Message {
 	return instance
 }
 
-// View returns the level of the end user c for an instance of the named Concern, and the serialized instance as c
-// sees it. The instance must be a result of Rule.Decode, and is not modified.
-func (rs *Rules) View(c txn.Caller, concern string, instance proto.Message) (value []byte, level Level) {
-	rule := rs.Concern(concern)
-	if level = rule.Level(c, instance); level == None {
-		return nil, None
-	}
-	if level == Shared {
-		instance = rule.Mask(instance)
-	}
-	return rs.encode(c, instance.ProtoReflect(), level)
-}
-
-// ViewStored is like View for a serialized instance. It is faster, because it need not copy the decoded instance.
-func (rs *Rules) ViewStored(c txn.Caller, concern string, stored []byte) (value []byte, level Level) {
-	rule := rs.Concern(concern)
-	return rs.viewOwned(c, rule, rule.Decode(stored))
-}
-
-// ViewResolving is like ViewStored for a caller whose membership in the instance's tenant has yet to be resolved.
-func (rs *Rules) ViewResolving(c txn.Caller, resolve Resolver, concern string, stored []byte) (value []byte, level Level, err error) {
-	rule := rs.Concern(concern)
-	instance := rule.Decode(stored)
-	if c, err = resolve.Caller(c, rule, instance); err != nil {
-		return nil, None, err
-	}
-	value, level = rs.viewOwned(c, rule, instance)
-	return value, level, nil
-}
-
-// viewOwned is like View for an instance that it may modify.
-func (rs *Rules) viewOwned(c txn.Caller, rule *Rule, instance proto.Message) (value []byte, level Level) {
-	if level = rule.Level(c, instance); level == None {
-		return nil, None
-	}
-	m := instance.ProtoReflect()
-	if level == Shared {
-		rule.clearPrivate(m)
-	}
-	return rs.encode(c, m, level)
-}
-
-// encode serializes a masked instance, after applying the rules to the instances within it. It returns the given
-// level, or None if it fails.
-func (rs *Rules) encode(c txn.Caller, m protoreflect.Message, level Level) ([]byte, Level) {
-	m, _ = rs.filterFields(viewer{Caller: c}, m, rs.planOf(m.Descriptor()), false)
-	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m.Interface())
-	if err != nil {
-		return nil, None
-	}
-	return value, level
-}
-
-// Nests reports whether an instance can contain other instances. If not, View returns the same value for all callers
+// Nests reports whether an instance can contain other instances. If not, a View has the same value for all callers
 // of the same level.
 func (rs *Rules) Nests(instance proto.Message) bool {
 	p := rs.planOf(instance.ProtoReflect().Descriptor())
@@ -111,13 +58,13 @@ func (rs *Rules) NestingFields(concern string) []protoreflect.FieldDescriptor {
 }
 
 // ReadError returns the error that an end user gets if a read or a list fails with err. The platform's errors can name
-// rows that the user may not see, so the result has only the code of err. An error about the request itself, or one
-// that redirects it, is kept, and withheld is then false.
+// rows that the user may not see, so the result has only the code of err. An error about the request itself is
+// kept, and withheld is then false.
 func ReadError(concern string, err error) (public *txn.Error, withheld bool) {
 	e := txn.AsError(err)
 	advice := staffnote.New("the edge's log has the cause")
 	switch {
-	case e.Code == errcode.InvalidArgument, e.Details[errdetail.Field] != "", e.Details[errdetail.NotOwner] != "", budget.WaitOf(e) > 0:
+	case e.Code == errcode.InvalidArgument, e.Details[errdetail.Field] != "", budget.WaitOf(e) > 0:
 		return e, false
 	case e.Details["missing_sql_index"] != "":
 		advice = "; the list needs an index" + staffnote.New("the edge's log names it")

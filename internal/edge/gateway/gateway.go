@@ -25,7 +25,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/httpapi"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
-	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -325,13 +324,6 @@ func (s *Gateway) Status() dispatch.Status {
 
 // Admission returns the table that admits the gateway's requests.
 func (s *Gateway) Admission() *admission.Table { return s.calls.Admission.Table }
-
-// SetMembers sets the source of end users' roles, without which a rule that follows memberships hides every instance.
-// It must be called before Serve.
-func (s *Gateway) SetMembers(cache *memberships.Cache) { s.calls.SetMembers(cache) }
-
-// SetLeasedReader lets generated reads do without a transaction. It must be called before Serve.
-func (s *Gateway) SetLeasedReader(read dispatch.LeasedReader) { s.calls.SetLeasedReader(read) }
 
 // SetAuditor sets the audit log, without which nobody can reveal sensitive fields. It must be called before Serve.
 func (s *Gateway) SetAuditor(audit dispatch.Auditor) { s.calls.SetAuditor(audit) }

@@ -197,16 +197,10 @@ func (v viewer) encode(ctx context.Context, p *part) (*dispatch.Prepared, error)
 }
 
 // describe returns a row as the caller sees it. Its position depends only on that, so it reveals no hidden field.
-func (v viewer) describe(r placed) (_ *edgev1.ListRow, err error) {
-	var value []byte
-	if v.caller.EndUser {
-		value, _ = v.rules.View(v.caller, v.concern, r.message) // the window has checked the level
-	} else {
-		value, err = proto.MarshalOptions{Deterministic: true}.Marshal(r.message)
-		if err != nil {
-			return nil, err
-		}
-		value = v.window.rule.MaskStored(value)
+func (v viewer) describe(r placed) (*edgev1.ListRow, error) {
+	value, _, err := access.View{Rules: v.rules, Caller: v.caller}.Decoded(v.concern, r.message) // the window has checked the level
+	if err != nil {
+		return nil, err
 	}
 	sum := sha256.Sum256(append(binary.AppendUvarint(nil, r.version), value...))
 	return &edgev1.ListRow{

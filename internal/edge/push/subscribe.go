@@ -68,32 +68,22 @@ func (s *Service) read(ctx context.Context, in *edgev1.SubscribeRequest, run dis
 	if err == nil && state.Failure != nil && txn.CodeOf(state.Failure) != errcode.NotFound {
 		err = state.Failure
 	}
-	if _, ours := errors.AsType[*txn.Error](err); !ours || !access.CallerFrom(ctx).EndUser {
-		return state, err
+	if _, ours := errors.AsType[*txn.Error](err); ours {
+		err = s.cfg.Rules.ViewOf(ctx, nil).Error(ctx, s.cfg.Logger, in.GetConcern(), err)
 	}
-	public, withheld := access.ReadError(in.GetConcern(), err)
-	if withheld && ctx.Err() == nil {
-		s.cfg.Logger.WarnContext(ctx, "an end user's read has failed", "concern", in.GetConcern(), "error", err)
-	}
-	return dispatch.QueryOutcome{}, public
+	return state, err
 }
 
 // instanceEvent shows a state as a plain read does. A hidden instance gives the same event as a missing one.
 func (s *Service) instanceEvent(
 	ctx context.Context, in *edgev1.SubscribeRequest, resolve access.Resolver, state dispatch.QueryOutcome,
-) (_ *edgev1.InstanceEvent, err error) {
+) (*edgev1.InstanceEvent, error) {
 	if state.Version == 0 {
 		return &edgev1.InstanceEvent{}, nil
 	}
-	value := state.Value
-	if caller := access.CallerFrom(ctx); caller.EndUser {
-		var level access.Level
-		value, level, err = s.cfg.Rules.ViewResolving(caller, resolve, in.GetConcern(), value)
-		if err != nil || level == access.None {
-			return &edgev1.InstanceEvent{}, err
-		}
-	} else {
-		value = s.cfg.Rules.Concern(in.GetConcern()).MaskStored(value)
+	value, level, err := s.cfg.Rules.ViewOf(ctx, resolve).Stored(in.GetConcern(), state.Value)
+	if err != nil || level == access.None {
+		return &edgev1.InstanceEvent{}, err
 	}
 	event := &edgev1.InstanceEvent{Version: state.Version}
 	if in.GetContent() == edgev1.SubscribeRequest_STATE {

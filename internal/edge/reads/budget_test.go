@@ -55,7 +55,7 @@ func newHidden(t *testing.T, size int, masking time.Duration) *hidden {
 		t.Fatal(err)
 	}
 	h.service = New(Config{
-		Types: map[string]string{"a": "rkcy.v1.UniqueEntry"}, Rules: rules, MaxKeys: 100, Runner: h, Local: h.local,
+		Types: map[string]string{"a": "rkcy.v1.UniqueEntry"}, Rules: rules, Reader: NewReader(ReaderConfig{Runner: h, Local: h.local}),
 		Logger: slog.New(slog.DiscardHandler),
 	})
 	return h
@@ -99,31 +99,31 @@ func (h *hidden) asUser(ctx context.Context) context.Context {
 	return txn.WithCaller(budget.With(ctx, h.account), txn.Caller{ID: "jwt:mallory", Name: "mallory", EndUser: true})
 }
 
-// readLeased makes n leased reads at once.
-func (h *hidden) readLeased(ctx context.Context, n int) {
+// readDirectly makes n direct reads at once.
+func (h *hidden) readDirectly(ctx context.Context, n int) {
 	var reads sync.WaitGroup
 	for range n {
-		reads.Go(func() { h.service.ReadLeased(h.asUser(ctx), "a", "k") })
+		reads.Go(func() { _, _, _ = h.service.ReadDirectly(h.asUser(ctx), txn.Step{Concern: "a", Key: "k"}) })
 	}
 	reads.Wait()
 }
 
-func TestMaskingOfLeasedReadsStopsAtTheBudget(t *testing.T) {
+func TestMaskingOfDirectReadsStopsAtTheBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHidden(t, 0, 500*time.Millisecond)
-		h.readLeased(t.Context(), 100)
+		h.readDirectly(t.Context(), 100)
 		if n := h.masked.Load(); n == 0 || n > 6 {
 			t.Errorf("%d instances were masked for 500 ms each, with a budget of 2 s", n)
 		}
 	})
 }
 
-func TestBurstOfLeasedReadsStopsAtTheBudget(t *testing.T) {
+func TestBurstOfDirectReadsStopsAtTheBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHidden(t, 1_000_000, 0)
 		h.latency = time.Millisecond
-		h.readLeased(t.Context(), 200)
-		if n := h.served.Load(); n < 40 || n > 41+maxLogReads {
+		h.readDirectly(t.Context(), 200)
+		if n := h.served.Load(); n < 40 || n > 41+maxTransactions {
 			t.Errorf("%d MB were read, with a budget of 40", n)
 		}
 	})
@@ -131,9 +131,9 @@ func TestBurstOfLeasedReadsStopsAtTheBudget(t *testing.T) {
 
 func TestMembershipsNeedNoLeaseIfLeasedReadsAreOff(t *testing.T) {
 	h := newHidden(t, 0, 0)
-	h.service.cfg.TransactionsOnly = true
+	h.service.cfg.Reader.cfg.Local = nil
 	found := false
-	h.service.current(t.Context(), "a", []string{"k"}, func(string, *rkcyv1.Instance) { found = true })
+	h.service.cfg.Reader.Memberships(t.Context(), "a", []string{"k"}, func(string, *rkcyv1.Instance) { found = true })
 	if !found || h.served.Load() > 0 {
 		t.Errorf("found: %v, with %d direct reads", found, h.served.Load())
 	}
@@ -142,7 +142,7 @@ func TestMembershipsNeedNoLeaseIfLeasedReadsAreOff(t *testing.T) {
 // The caller of a transaction can look up its status, which would show that a hidden instance exists.
 func TestTransactionOfReadHasNoCaller(t *testing.T) {
 	h := newHidden(t, 0, 0)
-	h.service.cfg.TransactionsOnly = true
+	h.service.cfg.Reader.cfg.Local = nil
 	if err := h.read(t.Context(), 1); err != nil || h.attributed.Load() {
 		t.Errorf("error %v, has a caller: %v", err, h.attributed.Load())
 	}
@@ -172,7 +172,9 @@ func TestReadIsChargedForBytesThatItsCallerDoesNotGet(t *testing.T) {
 		for _, timeout := range []time.Duration{time.Millisecond, time.Minute} {
 			synctest.Test(t, func(t *testing.T) {
 				h := newHidden(t, 1_000_000, 0)
-				h.service.cfg.TransactionsOnly = inTransactions
+				if inTransactions {
+					h.service.cfg.Reader.cfg.Local = nil
+				}
 				ctx, cancel := context.WithTimeout(t.Context(), timeout)
 				defer cancel()
 				_ = h.read(ctx, 10) // it may be too late

@@ -33,7 +33,7 @@ func (s *Service) List(ctx context.Context, in *edgev1.ListRequest) (*edgev1.Lis
 		return nil, err
 	}
 	rule := s.cfg.Rules.Concern(in.GetConcern())
-	member, err := s.members.ResolveList(ctx, rule, in.GetFilter())
+	member, err := s.cfg.Members.ResolveList(ctx, rule, in.GetFilter())
 	if err != nil {
 		return nil, err
 	}
@@ -42,7 +42,7 @@ func (s *Service) List(ctx context.Context, in *edgev1.ListRequest) (*edgev1.Lis
 		return nil, s.withhold(ctx, in.GetConcern(), err)
 	}
 	// A list can wait for many seconds, and then has rows that were written after a removal.
-	if now, err := s.members.ResolveList(ctx, rule, in.GetFilter()); err != nil {
+	if now, err := s.cfg.Members.ResolveList(ctx, rule, in.GetFilter()); err != nil {
 		return nil, err
 	} else if now != member {
 		return nil, txn.Errorf(errcode.Unavailable, "the caller's role has changed during the list; try again")
@@ -80,9 +80,14 @@ func (s *Service) list(ctx context.Context, in *edgev1.ListRequest) (*edgev1.Lis
 		return nil, err
 	}
 	defer done()
+	// The database has shown each row through the view of an end user, in order to fill the page.
+	view := s.cfg.Rules.ViewOf(ctx, nil)
 	out.NextPageToken, err = s.cfg.Database.List(ctx, in, func(key string, instance *rkcyv1.Instance) {
-		result := &edgev1.ReadResult{Key: key, Version: instance.GetVersion(), Instance: s.toAny(in.GetConcern(), instance)}
-		s.maskSensitive(ctx, in.GetConcern(), result)
+		value := instance.GetValue()
+		if !view.Caller.EndUser {
+			value, _, _ = view.Stored(in.GetConcern(), value) // it has no Resolve
+		}
+		result := &edgev1.ReadResult{Key: key, Version: instance.GetVersion(), Instance: s.toAny(in.GetConcern(), value)}
 		out.Instances = append(out.Instances, result)
 	})
 	if err != nil {

@@ -3,17 +3,13 @@ package reads
 import (
 	"context"
 	"math/rand/v2"
-	"strconv"
+	"slices"
 	"sync"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 const (
@@ -42,96 +38,82 @@ type ownership struct {
 	epoch int64
 }
 
-func (s *Service) remoteOwner(concern, key string) (owner cluster.Node, epoch int64, ok bool) {
-	topic, partition, err := s.cfg.Route(concern, key)
-	if err != nil {
-		return owner, 0, false
+// askOwners delivers the keys with the given indexes from the nodes that own them. It returns the indexes of those whose owner is
+// unknown or unreachable, or that maxHops owners have rejected.
+func (r *Reader) askOwners(ctx context.Context, read tunnel.Read, indexes []int, deliver func(int, Found)) (left []int) {
+	if r.cfg.Peers == nil || r.cfg.Peers.Tunnel() == nil {
+		return indexes
 	}
-	return s.cfg.Peers.RemoteOwner(topic, partition)
-}
-
-// readFromOwners reads keys from the nodes that own them. The missing parameter lists their indexes
-// in r.Keys. Each result is passed to the deliver callback, never concurrently. A key is skipped if
-// its owner is unknown or unreachable, or if maxHops owners have rejected it.
-func (s *Service) readFromOwners(ctx context.Context, r tunnel.Read, missing []int, deliver func(i int, node string, a tunnel.Answer)) {
-	if s.cfg.Peers.Tunnel() == nil {
-		return
-	}
-	stale, unreachable := map[ownership]bool{}, map[string]bool{}
+	rejecting := map[ownership]bool{}
 	for hop := range maxHops {
+		if hop > 0 && supervise.Sleep(ctx, hopDelay/2+rand.N(hopDelay)) != nil { //nolint:gosec // jitter needs no secure randomness
+			break
+		}
 		groups := map[ownership][]int{}
-		for _, i := range missing {
-			owner, epoch, ok := s.remoteOwner(r.Concern, r.Keys[i])
-			if o := (ownership{owner.ID, epoch}); ok && owner.Tunnel != "" && !stale[o] && !unreachable[owner.ID] {
+		for _, i := range indexes {
+			if o, ok := r.ownerOf(read.Concern, read.Keys[i]); ok && !rejecting[o] {
 				groups[o] = append(groups[o], i)
+			} else {
+				left = append(left, i)
 			}
 		}
+		indexes = nil
 		var mu sync.Mutex
-		var wg sync.WaitGroup
-		missing = nil
-		for o, indexes := range groups {
-			wg.Go(func() {
-				answers, err := s.callOwner(ctx, o.node, r, indexes)
+		var calls sync.WaitGroup
+		for o, group := range groups {
+			calls.Go(func() {
+				rejected, err := r.askOwner(ctx, o.node, read, group, deliver)
 				mu.Lock()
 				defer mu.Unlock()
 				if err != nil {
-					s.cfg.Logger.Debug("cannot reach an owner; reading through the log", "node", o.node, "error", err)
-					unreachable[o.node] = true
-					return
+					r.cfg.Logger.Debug("cannot reach an owner; reading in a transaction", "node", o.node, "error", err)
+					left = append(left, group...)
 				}
-				for n, a := range answers {
-					if isNotOwner(a.Err) {
-						stale[o] = true
-						missing = append(missing, indexes[n])
-						continue
-					}
-					deliver(indexes[n], o.node, a)
-				}
+				rejecting[o] = len(rejected) > 0
+				indexes = append(indexes, rejected...)
 			})
 		}
-		wg.Wait()
-		if len(missing) == 0 || hop == maxHops-1 {
-			return
-		}
-		if supervise.Sleep(ctx, hopDelay/2+rand.N(hopDelay)) != nil { //nolint:gosec // jitter needs no secure randomness
-			return
+		calls.Wait()
+		if len(indexes) == 0 {
+			break
 		}
 	}
+	slices.Sort(left) // the caller has put the most urgent keys first
+	return append(left, indexes...)
 }
 
-// callOwner reads the keys of r with the given indexes from a node.
-func (s *Service) callOwner(ctx context.Context, node string, r tunnel.Read, indexes []int) ([]tunnel.Answer, error) {
-	keys := make([]string, len(indexes))
+func (r *Reader) ownerOf(concern, key string) (_ ownership, ok bool) {
+	topic, partition, err := r.cfg.Route(concern, key)
+	if err != nil {
+		return ownership{}, false
+	}
+	owner, epoch, ok := r.cfg.Peers.RemoteOwner(topic, partition)
+	return ownership{owner.ID, epoch}, ok && owner.Tunnel != ""
+}
+
+// askOwner delivers the keys with the given indexes from one node, and returns the indexes of those that it rejects.
+func (r *Reader) askOwner(
+	ctx context.Context, node string, read tunnel.Read, indexes []int, deliver func(int, Found),
+) (rejected []int, _ error) {
+	part := tunnel.Read{Concern: read.Concern, Keys: make([]string, len(indexes))}
 	for n, i := range indexes {
-		keys[n] = r.Keys[i]
+		part.Keys[n] = read.Keys[i]
 	}
-	r.Keys = keys
-	return s.askOwner(ctx, node, r)
-}
-
-// askOwner sends a read to another node.
-func (s *Service) askOwner(ctx context.Context, node string, r tunnel.Read) ([]tunnel.Answer, error) {
 	// After a timeout the tunnel avoids the node, also for writes. A client's own deadline must therefore only cancel the call.
 	call, cancel := context.WithTimeout(context.WithoutCancel(ctx), ownerTimeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, cancel)()
-	answers, err := s.cfg.Peers.Tunnel().Read(call, node, r)
-	s.remoteReads.Add(uint64(len(answers)))
-	return answers, err
-}
-
-// redirect returns the error that sends a client to the owner of an instance.
-func (s *Service) redirect(concern, key string) error {
-	owner, epoch, ok := s.remoteOwner(concern, key)
-	if !ok {
-		return txn.Errorf(errcode.Unavailable, "%s %q is not owned by this node, and its owner is unknown; try again", concern, key).
-			With(errdetail.NotOwner, "true").With(errdetail.RetryAfter, strconv.FormatInt(quantity.CeilMs(hopDelay), 10))
+	answers, err := r.cfg.Peers.Tunnel().Read(call, node, part)
+	if err != nil {
+		return nil, err
 	}
-	err := txn.Errorf(errcode.Unavailable, "%s %q is owned by node %s; send the read there", concern, key, owner.ID).
-		With(errdetail.NotOwner, "true").With(errdetail.Owner, owner.ID).With(errdetail.OwnerEpoch,
-		strconv.FormatInt(epoch, 10)).With(errdetail.RetryAfter, "0")
-	if owner.GRPC != "" {
-		err = err.With(errdetail.OwnerGRPC, owner.GRPC).With(errdetail.OwnerHTTP, owner.HTTP)
+	r.remoteReads.Add(uint64(len(answers)))
+	for n, a := range answers {
+		if isNotOwner(a.Err) {
+			rejected = append(rejected, indexes[n])
+		} else {
+			deliver(indexes[n], Found{Instance: a.Instance, Err: a.Err, Node: node})
+		}
 	}
-	return err
+	return rejected, nil
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
+	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/store"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
@@ -29,6 +30,8 @@ type Config struct {
 	Store     store.Config
 	// DevelopmentDir is service.Host.DevelopmentDir.
 	DevelopmentDir string
+	// Reader reads instances. By default, it does so in transactions. It is also the default source of Members.
+	Reader *reads.Reader
 	// Reads is service.Host.Reads.
 	Reads service.Reads
 	// IssuerNames lists the issuers whose tokens the Authenticator accepts.

@@ -15,7 +15,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
-	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/store"
@@ -53,6 +52,9 @@ func New(cfg Config, services ...service.Definition) (*Server, error) {
 		cfg.ID = uuid.NewString()
 		cfg.Peers = peers.New(cfg.peers(), cfg.Logger)
 	}
+	if cfg.Reader == nil {
+		cfg.Reader = reads.NewReader(reads.ReaderConfig{Runner: cfg.Runner})
+	}
 	s := &Server{cfg: cfg, ready: make(chan struct{})}
 	services, err = s.openServices(services)
 	if err != nil {
@@ -70,8 +72,6 @@ func New(cfg Config, services ...service.Definition) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("edge: %w", err)
 	}
-	// A node replaces the cache with one that reads directly.
-	s.gateway.SetMembers(memberships.New(gatewayConfig.Rules, reads.Linearizable(cfg.Runner)))
 	return s, nil
 }
 

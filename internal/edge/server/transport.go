@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
+	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 )
 
 // gatewayConfig returns the configuration of the server's gateway, with the fields that derive from the rest of Config.
@@ -25,6 +26,9 @@ func (s *Server) gatewayConfig() (c dispatch.Config, err error) {
 		return c, err
 	}
 	c.Rules, err = access.NewRules(s.cfg.Concerns...)
+	if c.Members == nil {
+		c.Members = memberships.New(c.Rules, s.cfg.Reader.Memberships)
+	}
 	return c, err
 }
 

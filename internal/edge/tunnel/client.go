@@ -195,7 +195,7 @@ func (c *Client) Read(ctx context.Context, id string, r Read) ([]Answer, error) 
 	if err != nil {
 		return nil, err
 	}
-	in := &edgev1.TunnelReadRequest{Concern: r.Concern, Keys: r.Keys, CachedOnly: r.CachedOnly}
+	in := &edgev1.TunnelReadRequest{Concern: r.Concern, Keys: r.Keys}
 	call, cancel := context.WithCancel(ctx)
 	defer cancel() // releases the stream on an early return
 	stream, err := node.Read(call, in)

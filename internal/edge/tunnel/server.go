@@ -38,9 +38,8 @@ const (
 
 // Read is a request for committed instances. See processor.Read for the fields.
 type Read struct {
-	Concern    string
-	Keys       []string
-	CachedOnly bool
+	Concern string
+	Keys    []string
 }
 
 // Answer is the result for one key: either an instance or an error. The instance has version 0 if
@@ -169,7 +168,7 @@ func (s *Server) intercept(srv any, stream grpc.ServerStream, info *grpc.StreamS
 
 // Read implements edgev1.TunnelServiceServer.
 func (s *Server) Read(in *edgev1.TunnelReadRequest, stream grpc.ServerStreamingServer[edgev1.TunnelReadResponse]) error {
-	r := Read{Concern: in.GetConcern(), Keys: in.GetKeys(), CachedOnly: in.GetCachedOnly()}
+	r := Read{Concern: in.GetConcern(), Keys: in.GetKeys()}
 	// Time out slightly before the caller does, so that it gets a response and does not back off
 	// from this node.
 	ctx := stream.Context()

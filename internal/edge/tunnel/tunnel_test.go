@@ -120,11 +120,11 @@ func TestRead(t *testing.T) {
 	d.Store("a", addr)
 	c := dial(t, Config{}, d)
 	keys := []string{"k0", "k1", "k2", "l", "l", "l", "l", "l", "l"}
-	got, err := c.Read(within(t), "a", Read{Concern: "character", Keys: keys, CachedOnly: true})
+	got, err := c.Read(within(t), "a", Read{Concern: "character", Keys: keys})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if fmt.Sprint(asked) != fmt.Sprint(Read{Concern: "character", Keys: keys, CachedOnly: true}) {
+	if fmt.Sprint(asked) != fmt.Sprint(Read{Concern: "character", Keys: keys}) {
 		t.Errorf("asked for %v", asked)
 	}
 	if string(got[0].Instance.GetValue()) != "k0" || got[0].Instance.GetVersion() != 1 || got[2].Instance.GetVersion() != 0 {

@@ -132,18 +132,14 @@ func (l *loader) read(
 	ctx context.Context, set *pgtable.Set, tbl *pgtable.Table, keys []string, deleted logrecord.DeletedVersions,
 ) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
 	found := map[string]*pgtable.Loaded{}
-	var rejected map[string]*rkcyv1.Instance
+	rejected := map[string]*rkcyv1.Instance{}
 	work := &pgx.Batch{}
 	if tbl.Tracked() {
 		work.Queue(beginRead)
 	}
 	// The position is checked with every read, because the database can be restored between any two of them.
-	l.binding.QueueCheck(work, set)
+	l.binding.QueueCheckAndRejected(work, set, tbl.Mapping.Concern, keys, rejected)
 	tbl.QueueComplete(work)
-	work.Queue(selectRejected, tbl.Mapping.Concern, keys).Query(func(rows pgx.Rows) (err error) {
-		rejected, err = pgtable.CollectRejected(rows)
-		return err
-	})
 	args, _ := tbl.KeyArgs(keys)
 	work.Queue(tbl.SelectRows, args...).Query(func(rows pgx.Rows) error { return tbl.Collect(rows, found) })
 	tbl.QueueVersions(work, keys, found)

@@ -111,8 +111,7 @@ func (c *Client) current() (*grpc.ClientConn, string, error) {
 	return conn, addr, err
 }
 
-// connection returns the connection to addr, creating it if necessary. addr need not be in
-// cfg.Addrs.
+// connection returns the connection to addr, creating it if necessary.
 func (c *Client) connection(addr string) (*grpc.ClientConn, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

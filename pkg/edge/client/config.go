@@ -34,9 +34,6 @@ type Config struct {
 	Backoff time.Duration
 	// MaxBackoff limits the growth of Backoff. Default 5 s.
 	MaxBackoff time.Duration
-	// AskOwners makes Read contact the nodes that own the instances directly, which saves a hop. If
-	// an owner is unreachable or runs no edge, Read falls back to the current edge.
-	AskOwners bool
 	// MaxSilence is how long calls wait for an edge that does not even answer pings, before they move to the next
 	// edge with the same idempotency keys. A call that is not safe to repeat fails after three times as long, and
 	// at least 10 s. Default 5 s.

@@ -68,9 +68,6 @@ func (c *Client) Join(ids ...string) {
 // client has received.
 func (c *Client) Read(ctx context.Context, concern string, keys ...string) ([]*edgev1.ReadResult, error) {
 	in := &edgev1.ReadRequest{Concern: concern, Keys: keys}
-	if c.cfg.AskOwners {
-		return c.readAtOwners(ctx, in)
-	}
 	out, err := edgev1.NewReadServiceClient(c).Read(ctx, in)
 	return out.GetResults(), err
 }

@@ -63,21 +63,11 @@ const (
 	Kept = "kept"
 )
 
-// Keys in the error of a direct read that reached the wrong node.
+// Keys in the error of a request that can be served elsewhere, or later.
 const (
-	// NotOwner is "true" if the node does not own the instance, cannot confirm that it still does, or cannot
-	// guarantee that the read reflects the client's earlier writes (session consistency). The client should look
-	// up the owner again, or run the read as a transaction through the log.
+	// NotOwner is "true" if a node has rejected a direct read. The edge then asks another node, or runs a transaction.
 	NotOwner = "not_owner"
-	// Owner is the ID of the node that announces, through gossip, that it owns the instance's partition.
-	Owner = "owner"
-	// OwnerGRPC is the gRPC address of the owner, if it is an edge.
-	OwnerGRPC = "owner_grpc"
-	// OwnerHTTP is the HTTP address of the owner, if it is an edge.
-	OwnerHTTP = "owner_http"
-	// OwnerEpoch increases whenever the owner changes.
-	OwnerEpoch = "owner_epoch"
-	// RetryAfter is the number of milliseconds to wait before a retry. It is 0 if the owner is known.
+	// RetryAfter is the number of milliseconds to wait before a retry.
 	RetryAfter = "retry_after_ms"
 )
 

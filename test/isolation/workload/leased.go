@@ -20,7 +20,7 @@ func (c *client) readLeased(ctx context.Context, cl *cluster) (served int, _ err
 	for supervise.Sleep(ctx, leasedPace) == nil {
 		o := c.pick(concerns[c.rng.IntN(len(concerns))])
 		began := c.recorder.Now()
-		found, err := cl.anyProcessor(c.rng).Read(ctx, processor.Read{Concern: o.Concern, Keys: []string{o.Key}, CachedOnly: true})
+		found, err := cl.anyProcessor(c.rng).Read(ctx, processor.Read{Concern: o.Concern, Keys: []string{o.Key}})
 		if err != nil {
 			return served, err
 		}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -55,6 +56,10 @@ type Config struct {
 	Runner txn.Runner
 	// Rules holds the visibility rules of the application's Concerns.
 	Rules *access.Rules
+	// Members is the source of end users' roles, without which a rule that follows memberships hides every instance.
+	Members *memberships.Cache
+	// Direct lets generated reads do without a transaction. It may be nil.
+	Direct DirectReader
 	// TLS enables TLS on both listeners if it is not nil.
 	TLS *tls.Config
 	// GRPCOptions are additional options for the gRPC server.

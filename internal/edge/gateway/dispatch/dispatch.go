@@ -17,7 +17,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
-	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 )
 
@@ -53,7 +52,8 @@ func New(cfg Config) (_ *Calls, err error) {
 	notes := &staffnote.Log{Logger: cfg.Logger, Development: cfg.Development() != nil}
 	c := &Calls{
 		Config: cfg, Methods: MethodTable{}, ErrorMapper: rpcstatus.Mapper{Logger: cfg.Logger, Rules: cfg.Rules, Notes: notes},
-		Admission: newLimits(cfg, notes), Warnings: &Warnings{logger: cfg.Logger}, visibility: &visibility{rules: cfg.Rules},
+		Admission: newLimits(cfg, notes), Warnings: &Warnings{logger: cfg.Logger},
+		visibility: &visibility{rules: cfg.Rules, members: cfg.Members},
 	}
 	table := c.Admission.Table
 	c.Memory = &Memory{
@@ -90,9 +90,6 @@ func New(cfg Config) (_ *Calls, err error) {
 	}
 	return c, nil
 }
-
-// SetMembers sets the source of end users' roles. It must be called before the first call.
-func (c *Calls) SetMembers(cache *memberships.Cache) { c.visibility.members = cache }
 
 // SetAuditor sets the audit log for reveals. It must be called before the first call.
 func (c *Calls) SetAuditor(audit Auditor) { c.visibility.audit = audit }

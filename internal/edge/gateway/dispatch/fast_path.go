@@ -116,9 +116,9 @@ func (s *fastPath) readLeased(r *RequestCtx, step txn.Step) (st *status.Status, 
 	ctx, cancel := s.invoker.NewContext(r)
 	defer cancel()
 	r.cancelWith(cancel)
-	result, ok := r.Target.leased.read(ctx, step)
+	result, ok, err := r.Target.leased.read(ctx, step)
 	if ok {
-		st, _ = s.respond(r, s.invoker.visibility.resolverOf(ctx, r), &result, nil)
+		st, _ = s.respond(r, s.invoker.visibility.resolverOf(ctx, r), &result, err)
 	}
 	return st, ok
 }

@@ -11,32 +11,31 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// A LeasedReader returns what a transaction that reads an instance as the caller in ctx would return, but without an ID. If
-// ok is false, that transaction has to run. See docs/design/reads.md#generated-reads.
-type LeasedReader func(ctx context.Context, concern, key string) (_ txn.Result, ok bool)
+// A DirectReader returns the outcome that the built-in read in step would have for the caller in ctx, but without a transaction's
+// ID. If served is false, that transaction has to run. See docs/design/reads.md#generated-reads.
+type DirectReader func(ctx context.Context, step txn.Step) (_ txn.Result, served bool, _ error)
 
-// SetLeasedReader makes generated reads try read before their transaction. It must be called before the first call.
-func (c *Calls) SetLeasedReader(read LeasedReader) {
-	for _, m := range c.Methods {
-		if _, generated := m.Impl.(rkcyimpl.Service); generated && m.crud == rkcyv1.Crud_READ {
-			m.leased = read
-		}
+// directReaderOf returns the DirectReader that a method tries before its transaction, or nil.
+func (c Config) directReaderOf(m *Method) DirectReader {
+	if _, generated := m.Impl.(rkcyimpl.Service); generated && m.crud == rkcyv1.Crud_READ {
+		return c.Direct
 	}
+	return nil
 }
 
 // mayLease reports whether a call can do without a transaction. One that asks for its ID cannot.
 func (r *RequestCtx) mayLease() bool { return r.Target.leased != nil && r.Submitted == nil }
 
 // read is like calling l, but refuses a step that is more than a plain read. l may be nil.
-func (l LeasedReader) read(ctx context.Context, step txn.Step) (_ txn.Result, ok bool) {
+func (l DirectReader) read(ctx context.Context, step txn.Step) (_ txn.Result, served bool, _ error) {
 	plain := step.Command == txn.CommandRead && step.AsCaller && step.Precondition == nil
 	if l == nil || !plain || txnctx.Explaining(ctx) || txnctx.RequestOf(ctx) != nil {
-		return txn.Result{}, false
+		return txn.Result{}, false, nil
 	}
-	return l(ctx, step.Concern, step.Key)
+	return l(ctx, step)
 }
 
-// leasedKey is the context key of the LeasedReader that Runner tries first.
+// leasedKey is the context key of the DirectReader that Runner tries first.
 type leasedKey struct{}
 
 // withLease returns the handler of r, which is call unless r may be leased. Interceptors are outside it, so their own reads

@@ -74,7 +74,7 @@ type Method struct {
 	// crud is the built-in command that the method runs, if any.
 	crud rkcyv1.Crud
 	// leased is nil unless the method is a generated read.
-	leased LeasedReader
+	leased DirectReader
 
 	fastPath    *fastPath // nil if every call needs RunHandler
 	spanOptions []trace.SpanStartOption
@@ -321,6 +321,7 @@ func (c *Calls) prepare(m *Method) {
 	c.Observer.Prepare(m)
 	if m.Unary != nil {
 		m.fastPath = newFastPath(c, m)
+		m.leased = c.Config.directReaderOf(m)
 		m.OverGRPC = func(_ any, stream grpc.ServerStream) error { return c.serveUnary(m, stream) }
 		return
 	}

@@ -103,9 +103,9 @@ func (r Runner) run(ctx context.Context, o *requestOptions, step txn.Step) (resu
 	if async, ok := r.Runner.(asyncRunner); ok && o.isAsync(ctx, step) {
 		return o.runAsync(ctx, async, step)
 	}
-	leased, _ := ctx.Value(leasedKey{}).(LeasedReader)
-	if result, ok := leased.read(ctx, step); ok {
-		return &result, nil
+	leased, _ := ctx.Value(leasedKey{}).(DirectReader)
+	if result, served, err := leased.read(ctx, step); served {
+		return &result, err
 	}
 	if o.hasPassword {
 		return r.runWithPassword(ctx, step)

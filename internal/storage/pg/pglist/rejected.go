@@ -66,7 +66,7 @@ func (q *Query) checkUnaffected(in Request, page *Page, rejected map[string]*rkc
 			return false
 		}
 		if in.Caller.EndUser {
-			if _, level := in.Rules.ViewStored(in.Caller, in.Concern, instance.GetValue()); level < q.scope.level {
+			if rule := in.Rules.Concern(in.Concern); rule.Level(in.Caller, rule.Decode(instance.GetValue())) < q.scope.level {
 				return false
 			}
 		}

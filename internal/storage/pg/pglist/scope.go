@@ -187,7 +187,7 @@ func (q *Query) visible(ctx context.Context, db pgtable.Querier, in Request, row
 	page, size := &Page{}, 0
 	for refills := minRefills + rand.N(maxRefills-minRefills+1); ; refills-- { //nolint:gosec // jitter needs no secure randomness
 		for _, row := range rows.Instances {
-			value, level := in.Rules.ViewStored(in.Caller, in.Concern, row.GetValue())
+			value, level, _ := access.View{Rules: in.Rules, Caller: in.Caller}.Stored(in.Concern, row.GetValue()) // it has no Resolve
 			if level < q.scope.level {
 				continue
 			}

@@ -11,12 +11,21 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// selectUsable is like selectBinding, but always has a row, and adds the number of the recorded models.
-const selectUsable = `SELECT COALESCE(platform, ''), COALESCE(environment, ''), COALESCE(log_id, ''), ` +
-	`COALESCE(cut_number, 0), COALESCE(diverged, ''), ` +
-	ModelNumber + ` FROM (SELECT) AS one LEFT JOIN ` + PositionTable + ` ON true`
+const (
+	// selectUsable is like selectBinding, but always has a row, and adds the number of the recorded models.
+	selectUsable  = `SELECT ` + usableColumns + ` FROM ` + usableSource
+	usableColumns = `COALESCE(platform, ''), COALESCE(environment, ''), COALESCE(log_id, ''), ` +
+		`COALESCE(cut_number, 0), COALESCE(diverged, ''), ` + ModelNumber
+	usableSource = `(SELECT) AS one LEFT JOIN ` + PositionTable + ` ON true`
+
+	// selectUsableAndRejected adds the keys and the changes of the rejected rows among some keys of a Concern.
+	selectUsableAndRejected = `SELECT ` + usableColumns + `, r.keys, r.changes FROM ` + usableSource +
+		`, (SELECT array_agg(key) AS keys, array_agg(change) AS changes FROM ` + RejectedTable +
+		` WHERE concern = $1 AND key = ANY($2::text[])) AS r`
+)
 
 // Binding holds the conditions under which the database may be read. Any other state of it would yield wrong instances.
 type Binding struct {
@@ -43,11 +52,38 @@ func (b *Binding) Require(cutNumber uint64) {
 // the cut number passed to Require, or if set is outdated. It must precede the reads that it protects, in the same batch
 // or transaction. Those reads then run on the same server, and see a state that is at least as recent.
 func (b *Binding) QueueCheck(work *pgx.Batch, set *Set) {
+	check := b.checker(set)
+	work.Queue(selectUsable).QueryRow(func(row pgx.Row) error { return check(row) })
+}
+
+// QueueCheckAndRejected is like QueueCheck. The same statement adds the instances in the rejected changes of some keys to
+// rejected, as CollectRejected would return them.
+func (b *Binding) QueueCheckAndRejected(work *pgx.Batch, set *Set, concern string, keys []string, rejected map[string]*rkcyv1.Instance) {
+	check := b.checker(set)
+	work.Queue(selectUsableAndRejected, concern, keys).QueryRow(func(row pgx.Row) (err error) {
+		var found []string
+		var changes [][]byte
+		if err := check(row, &found, &changes); err != nil {
+			return err
+		}
+		for i, key := range found {
+			if rejected[key], err = decodeRejected(key, changes[i]); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// checker returns the function that checks a row of usableColumns against the current conditions. It scans any further columns into
+// more.
+func (b *Binding) checker(set *Set) func(row pgx.Row, more ...any) error {
 	log, required := b.Log.Load(), b.required.Load()
-	work.Queue(selectUsable).QueryRow(func(row pgx.Row) error {
+	return func(row pgx.Row, more ...any) error {
 		var p storageapi.Position
 		var number int64
-		if err := row.Scan(&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.CutNumber, &p.Diverged, &number); err != nil {
+		columns := []any{&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.CutNumber, &p.Diverged, &number}
+		if err := row.Scan(append(columns, more...)...); err != nil {
 			return err
 		}
 		if log != nil {
@@ -61,7 +97,7 @@ func (b *Binding) QueueCheck(work *pgx.Batch, set *Set) {
 					"it is at cut number %d, and can be used again when a storage worker has brought it to %d", p.CutNumber, required)
 		}
 		return set.checkNumber(number)
-	})
+	}
 }
 
 // InSnapshot calls fn with a read-only transaction that sees one state of the database, which has passed QueueCheck. If

@@ -140,15 +140,23 @@ func CollectRejected(rows pgx.Rows) (map[string]*rkcyv1.Instance, error) {
 	var key string
 	var raw []byte
 	_, err := pgx.ForEachRow(rows, []any{&key, &raw}, func() error {
-		c := &rkcyv1.Change{}
-		if err := proto.Unmarshal(raw, c); err != nil {
-			return ScanError{fmt.Errorf("rejected change of %q: %w", key, err)}
+		instance, err := decodeRejected(key, raw)
+		if err != nil {
+			return err
 		}
 		if out == nil {
 			out = map[string]*rkcyv1.Instance{}
 		}
-		out[key] = c.GetAfter()
+		out[key] = instance
 		return nil
 	})
 	return out, err
+}
+
+func decodeRejected(key string, change []byte) (*rkcyv1.Instance, error) {
+	c := &rkcyv1.Change{}
+	if err := proto.Unmarshal(change, c); err != nil {
+		return nil, ScanError{fmt.Errorf("rejected change of %q: %w", key, err)}
+	}
+	return c.GetAfter(), nil
 }

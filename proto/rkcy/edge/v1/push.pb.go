@@ -71,7 +71,7 @@ func (x SubscribeRequest_Content) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SubscribeRequest_Content.Descriptor instead.
 func (SubscribeRequest_Content) EnumDescriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{2, 0}
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{3, 0}
 }
 
 type InstanceEvent_Kind int32
@@ -126,7 +126,7 @@ func (x InstanceEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use InstanceEvent_Kind.Descriptor instead.
 func (InstanceEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{3, 0}
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{4, 0}
 }
 
 type SubscribeQueryRequest struct {
@@ -140,7 +140,9 @@ type SubscribeQueryRequest struct {
 	// The method's request as JSON, in place of "request".
 	Json string `protobuf:"bytes,4,opt,name=json,proto3" json:"json,omitempty"`
 	// The interval between heartbeats, limited to the range 250 to 15,000. Default 15,000.
-	HeartbeatMs   uint32 `protobuf:"varint,5,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
+	HeartbeatMs uint32 `protobuf:"varint,5,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
+	// The client accepts a difference in place of a response. Only a stream in the binary encoding gets any.
+	Differences   bool `protobuf:"varint,6,opt,name=differences,proto3" json:"differences,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -210,8 +212,15 @@ func (x *SubscribeQueryRequest) GetHeartbeatMs() uint32 {
 	return 0
 }
 
-// QueryEvent is an outcome of a live query, or a heartbeat. Exactly one of the first three
-// fields is set.
+func (x *SubscribeQueryRequest) GetDifferences() bool {
+	if x != nil {
+		return x.Differences
+	}
+	return false
+}
+
+// QueryEvent is an outcome of a live query, or a heartbeat. Exactly one of response, error,
+// heartbeat and difference is set.
 type QueryEvent struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The method's response, without what the caller may not see.
@@ -222,7 +231,9 @@ type QueryEvent struct {
 	// The stream is alive.
 	Heartbeat bool `protobuf:"varint,3,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"`
 	// In a heartbeat: the last outcome may be out of date.
-	Stale         bool `protobuf:"varint,4,opt,name=stale,proto3" json:"stale,omitempty"`
+	Stale bool `protobuf:"varint,4,opt,name=stale,proto3" json:"stale,omitempty"`
+	// The next response, as a difference from the last one in this stream.
+	Difference    *Difference `protobuf:"bytes,5,opt,name=difference,proto3" json:"difference,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -285,6 +296,59 @@ func (x *QueryEvent) GetStale() bool {
 	return false
 }
 
+func (x *QueryEvent) GetDifference() *Difference {
+	if x != nil {
+		return x.Difference
+	}
+	return nil
+}
+
+// Difference describes the encoding of a message in terms of an earlier one of the same type.
+type Difference struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The new encoding is the concatenation of the pieces.
+	Pieces        []*Difference_Piece `protobuf:"bytes,1,rep,name=pieces,proto3" json:"pieces,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Difference) Reset() {
+	*x = Difference{}
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Difference) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Difference) ProtoMessage() {}
+
+func (x *Difference) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Difference.ProtoReflect.Descriptor instead.
+func (*Difference) Descriptor() ([]byte, []int) {
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Difference) GetPieces() []*Difference_Piece {
+	if x != nil {
+		return x.Pieces
+	}
+	return nil
+}
+
 type SubscribeRequest struct {
 	state   protoimpl.MessageState   `protogen:"open.v1"`
 	Concern string                   `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
@@ -298,7 +362,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[2]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -310,7 +374,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[2]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -323,7 +387,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{2}
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *SubscribeRequest) GetConcern() string {
@@ -369,7 +433,7 @@ type InstanceEvent struct {
 
 func (x *InstanceEvent) Reset() {
 	*x = InstanceEvent{}
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[3]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -381,7 +445,7 @@ func (x *InstanceEvent) String() string {
 func (*InstanceEvent) ProtoMessage() {}
 
 func (x *InstanceEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[3]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -394,7 +458,7 @@ func (x *InstanceEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceEvent.ProtoReflect.Descriptor instead.
 func (*InstanceEvent) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{3}
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *InstanceEvent) GetKind() InstanceEvent_Kind {
@@ -451,7 +515,7 @@ type SubscribeListRequest struct {
 
 func (x *SubscribeListRequest) Reset() {
 	*x = SubscribeListRequest{}
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[4]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -463,7 +527,7 @@ func (x *SubscribeListRequest) String() string {
 func (*SubscribeListRequest) ProtoMessage() {}
 
 func (x *SubscribeListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[4]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -476,7 +540,7 @@ func (x *SubscribeListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeListRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeListRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{4}
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *SubscribeListRequest) GetConcern() string {
@@ -553,7 +617,7 @@ type ListEvent struct {
 
 func (x *ListEvent) Reset() {
 	*x = ListEvent{}
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[5]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -565,7 +629,7 @@ func (x *ListEvent) String() string {
 func (*ListEvent) ProtoMessage() {}
 
 func (x *ListEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[5]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -578,7 +642,7 @@ func (x *ListEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEvent.ProtoReflect.Descriptor instead.
 func (*ListEvent) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{5}
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListEvent) GetRemoved() []string {
@@ -635,7 +699,7 @@ type ListRow struct {
 
 func (x *ListRow) Reset() {
 	*x = ListRow{}
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[6]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -647,7 +711,7 @@ func (x *ListRow) String() string {
 func (*ListRow) ProtoMessage() {}
 
 func (x *ListRow) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[6]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -660,7 +724,7 @@ func (x *ListRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRow.ProtoReflect.Descriptor instead.
 func (*ListRow) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{6}
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListRow) GetKey() string {
@@ -698,23 +762,95 @@ func (x *ListRow) GetInstance() *anypb.Any {
 	return nil
 }
 
+// Piece stands for its data, followed by a range of the earlier encoding. Either can be empty.
+type Difference_Piece struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	Offset        uint32                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
+	Length        uint32                 `protobuf:"varint,3,opt,name=length,proto3" json:"length,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Difference_Piece) Reset() {
+	*x = Difference_Piece{}
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Difference_Piece) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Difference_Piece) ProtoMessage() {}
+
+func (x *Difference_Piece) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Difference_Piece.ProtoReflect.Descriptor instead.
+func (*Difference_Piece) Descriptor() ([]byte, []int) {
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{2, 0}
+}
+
+func (x *Difference_Piece) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *Difference_Piece) GetOffset() uint32 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *Difference_Piece) GetLength() uint32 {
+	if x != nil {
+		return x.Length
+	}
+	return 0
+}
+
 var File_rkcy_edge_v1_push_proto protoreflect.FileDescriptor
 
 const file_rkcy_edge_v1_push_proto_rawDesc = "" +
 	"\n" +
-	"\x17rkcy/edge/v1/push.proto\x12\frkcy.edge.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x19google/protobuf/any.proto\x1a\x17google/rpc/status.proto\x1a\x1arkcy/edge/v1/options.proto\"\x9a\x01\n" +
+	"\x17rkcy/edge/v1/push.proto\x12\frkcy.edge.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x19google/protobuf/any.proto\x1a\x17google/rpc/status.proto\x1a\x1arkcy/edge/v1/options.proto\"\xbc\x01\n" +
 	"\x15SubscribeQueryRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
 	"\x06method\x18\x02 \x01(\tR\x06method\x12\x18\n" +
 	"\arequest\x18\x03 \x01(\fR\arequest\x12\x12\n" +
 	"\x04json\x18\x04 \x01(\tR\x04json\x12!\n" +
-	"\fheartbeat_ms\x18\x05 \x01(\rR\vheartbeatMs\"\x9c\x01\n" +
+	"\fheartbeat_ms\x18\x05 \x01(\rR\vheartbeatMs\x12 \n" +
+	"\vdifferences\x18\x06 \x01(\bR\vdifferences\"\xd6\x01\n" +
 	"\n" +
 	"QueryEvent\x120\n" +
 	"\bresponse\x18\x01 \x01(\v2\x14.google.protobuf.AnyR\bresponse\x12(\n" +
 	"\x05error\x18\x02 \x01(\v2\x12.google.rpc.StatusR\x05error\x12\x1c\n" +
 	"\theartbeat\x18\x03 \x01(\bR\theartbeat\x12\x14\n" +
-	"\x05stale\x18\x04 \x01(\bR\x05stale\"\xc6\x01\n" +
+	"\x05stale\x18\x04 \x01(\bR\x05stale\x128\n" +
+	"\n" +
+	"difference\x18\x05 \x01(\v2\x18.rkcy.edge.v1.DifferenceR\n" +
+	"difference\"\x91\x01\n" +
+	"\n" +
+	"Difference\x126\n" +
+	"\x06pieces\x18\x01 \x03(\v2\x1e.rkcy.edge.v1.Difference.PieceR\x06pieces\x1aK\n" +
+	"\x05Piece\x12\x12\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\x12\x16\n" +
+	"\x06offset\x18\x02 \x01(\rR\x06offset\x12\x16\n" +
+	"\x06length\x18\x03 \x01(\rR\x06length\"\xc6\x01\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12@\n" +
@@ -775,41 +911,45 @@ func file_rkcy_edge_v1_push_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_edge_v1_push_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_rkcy_edge_v1_push_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_rkcy_edge_v1_push_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_rkcy_edge_v1_push_proto_goTypes = []any{
 	(SubscribeRequest_Content)(0), // 0: rkcy.edge.v1.SubscribeRequest.Content
 	(InstanceEvent_Kind)(0),       // 1: rkcy.edge.v1.InstanceEvent.Kind
 	(*SubscribeQueryRequest)(nil), // 2: rkcy.edge.v1.SubscribeQueryRequest
 	(*QueryEvent)(nil),            // 3: rkcy.edge.v1.QueryEvent
-	(*SubscribeRequest)(nil),      // 4: rkcy.edge.v1.SubscribeRequest
-	(*InstanceEvent)(nil),         // 5: rkcy.edge.v1.InstanceEvent
-	(*SubscribeListRequest)(nil),  // 6: rkcy.edge.v1.SubscribeListRequest
-	(*ListEvent)(nil),             // 7: rkcy.edge.v1.ListEvent
-	(*ListRow)(nil),               // 8: rkcy.edge.v1.ListRow
-	nil,                           // 9: rkcy.edge.v1.SubscribeListRequest.AfterEntry
-	(*anypb.Any)(nil),             // 10: google.protobuf.Any
-	(*status.Status)(nil),         // 11: google.rpc.Status
+	(*Difference)(nil),            // 4: rkcy.edge.v1.Difference
+	(*SubscribeRequest)(nil),      // 5: rkcy.edge.v1.SubscribeRequest
+	(*InstanceEvent)(nil),         // 6: rkcy.edge.v1.InstanceEvent
+	(*SubscribeListRequest)(nil),  // 7: rkcy.edge.v1.SubscribeListRequest
+	(*ListEvent)(nil),             // 8: rkcy.edge.v1.ListEvent
+	(*ListRow)(nil),               // 9: rkcy.edge.v1.ListRow
+	(*Difference_Piece)(nil),      // 10: rkcy.edge.v1.Difference.Piece
+	nil,                           // 11: rkcy.edge.v1.SubscribeListRequest.AfterEntry
+	(*anypb.Any)(nil),             // 12: google.protobuf.Any
+	(*status.Status)(nil),         // 13: google.rpc.Status
 }
 var file_rkcy_edge_v1_push_proto_depIdxs = []int32{
-	10, // 0: rkcy.edge.v1.QueryEvent.response:type_name -> google.protobuf.Any
-	11, // 1: rkcy.edge.v1.QueryEvent.error:type_name -> google.rpc.Status
-	0,  // 2: rkcy.edge.v1.SubscribeRequest.content:type_name -> rkcy.edge.v1.SubscribeRequest.Content
-	1,  // 3: rkcy.edge.v1.InstanceEvent.kind:type_name -> rkcy.edge.v1.InstanceEvent.Kind
-	10, // 4: rkcy.edge.v1.InstanceEvent.instance:type_name -> google.protobuf.Any
-	9,  // 5: rkcy.edge.v1.SubscribeListRequest.after:type_name -> rkcy.edge.v1.SubscribeListRequest.AfterEntry
-	8,  // 6: rkcy.edge.v1.ListEvent.rows:type_name -> rkcy.edge.v1.ListRow
-	10, // 7: rkcy.edge.v1.ListRow.instance:type_name -> google.protobuf.Any
-	2,  // 8: rkcy.edge.v1.PushService.SubscribeQuery:input_type -> rkcy.edge.v1.SubscribeQueryRequest
-	4,  // 9: rkcy.edge.v1.PushService.Subscribe:input_type -> rkcy.edge.v1.SubscribeRequest
-	6,  // 10: rkcy.edge.v1.PushService.SubscribeList:input_type -> rkcy.edge.v1.SubscribeListRequest
-	3,  // 11: rkcy.edge.v1.PushService.SubscribeQuery:output_type -> rkcy.edge.v1.QueryEvent
-	5,  // 12: rkcy.edge.v1.PushService.Subscribe:output_type -> rkcy.edge.v1.InstanceEvent
-	7,  // 13: rkcy.edge.v1.PushService.SubscribeList:output_type -> rkcy.edge.v1.ListEvent
-	11, // [11:14] is the sub-list for method output_type
-	8,  // [8:11] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	12, // 0: rkcy.edge.v1.QueryEvent.response:type_name -> google.protobuf.Any
+	13, // 1: rkcy.edge.v1.QueryEvent.error:type_name -> google.rpc.Status
+	4,  // 2: rkcy.edge.v1.QueryEvent.difference:type_name -> rkcy.edge.v1.Difference
+	10, // 3: rkcy.edge.v1.Difference.pieces:type_name -> rkcy.edge.v1.Difference.Piece
+	0,  // 4: rkcy.edge.v1.SubscribeRequest.content:type_name -> rkcy.edge.v1.SubscribeRequest.Content
+	1,  // 5: rkcy.edge.v1.InstanceEvent.kind:type_name -> rkcy.edge.v1.InstanceEvent.Kind
+	12, // 6: rkcy.edge.v1.InstanceEvent.instance:type_name -> google.protobuf.Any
+	11, // 7: rkcy.edge.v1.SubscribeListRequest.after:type_name -> rkcy.edge.v1.SubscribeListRequest.AfterEntry
+	9,  // 8: rkcy.edge.v1.ListEvent.rows:type_name -> rkcy.edge.v1.ListRow
+	12, // 9: rkcy.edge.v1.ListRow.instance:type_name -> google.protobuf.Any
+	2,  // 10: rkcy.edge.v1.PushService.SubscribeQuery:input_type -> rkcy.edge.v1.SubscribeQueryRequest
+	5,  // 11: rkcy.edge.v1.PushService.Subscribe:input_type -> rkcy.edge.v1.SubscribeRequest
+	7,  // 12: rkcy.edge.v1.PushService.SubscribeList:input_type -> rkcy.edge.v1.SubscribeListRequest
+	3,  // 13: rkcy.edge.v1.PushService.SubscribeQuery:output_type -> rkcy.edge.v1.QueryEvent
+	6,  // 14: rkcy.edge.v1.PushService.Subscribe:output_type -> rkcy.edge.v1.InstanceEvent
+	8,  // 15: rkcy.edge.v1.PushService.SubscribeList:output_type -> rkcy.edge.v1.ListEvent
+	13, // [13:16] is the sub-list for method output_type
+	10, // [10:13] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_edge_v1_push_proto_init() }
@@ -824,7 +964,7 @@ func file_rkcy_edge_v1_push_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_edge_v1_push_proto_rawDesc), len(file_rkcy_edge_v1_push_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   8,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

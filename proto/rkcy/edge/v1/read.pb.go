@@ -87,11 +87,7 @@ type ReadRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
 	// Keys of the instances to read; at most 1000.
-	Keys []string `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
-	// For an instance that another node owns, return UNAVAILABLE with the owner's addresses in the
-	// details, so that the client can contact the owner directly. By default, the edge forwards the
-	// read or goes through the log.
-	Redirect      bool `protobuf:"varint,5,opt,name=redirect,proto3" json:"redirect,omitempty"`
+	Keys          []string `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -138,13 +134,6 @@ func (x *ReadRequest) GetKeys() []string {
 		return x.Keys
 	}
 	return nil
-}
-
-func (x *ReadRequest) GetRedirect() bool {
-	if x != nil {
-		return x.Redirect
-	}
-	return false
 }
 
 type ReadResponse struct {
@@ -443,11 +432,10 @@ var File_rkcy_edge_v1_read_proto protoreflect.FileDescriptor
 
 const file_rkcy_edge_v1_read_proto_rawDesc = "" +
 	"\n" +
-	"\x17rkcy/edge/v1/read.proto\x12\frkcy.edge.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x19google/protobuf/any.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x11rkcy/v1/txn.proto\"W\n" +
+	"\x17rkcy/edge/v1/read.proto\x12\frkcy.edge.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x19google/protobuf/any.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x11rkcy/v1/txn.proto\"A\n" +
 	"\vReadRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x12\n" +
-	"\x04keys\x18\x02 \x03(\tR\x04keys\x12\x1a\n" +
-	"\bredirect\x18\x05 \x01(\bR\bredirect\"B\n" +
+	"\x04keys\x18\x02 \x03(\tR\x04keysJ\x04\b\x05\x10\x06\"B\n" +
 	"\fReadResponse\x122\n" +
 	"\aresults\x18\x01 \x03(\v2\x18.rkcy.edge.v1.ReadResultR\aresults\"\xc5\x01\n" +
 	"\n" +

@@ -229,11 +229,9 @@ func (x *TunnelSubmitResponse) GetResponses() [][]byte {
 }
 
 type TunnelReadRequest struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
-	Keys    []string               `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
-	// Refuse the keys that would need a query.
-	CachedOnly    bool `protobuf:"varint,5,opt,name=cached_only,json=cachedOnly,proto3" json:"cached_only,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Concern       string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
+	Keys          []string               `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -280,13 +278,6 @@ func (x *TunnelReadRequest) GetKeys() []string {
 		return x.Keys
 	}
 	return nil
-}
-
-func (x *TunnelReadRequest) GetCachedOnly() bool {
-	if x != nil {
-		return x.CachedOnly
-	}
-	return false
 }
 
 type TunnelReadResponse struct {
@@ -413,12 +404,10 @@ const file_rkcy_edge_v1_tunnel_proto_rawDesc = "" +
 	"\bsequence\x18\a \x01(\x04R\bsequence\"P\n" +
 	"\x14TunnelSubmitResponse\x12\x1a\n" +
 	"\brejected\x18\x01 \x03(\bR\brejected\x12\x1c\n" +
-	"\tresponses\x18\x02 \x03(\fR\tresponses\"b\n" +
+	"\tresponses\x18\x02 \x03(\fR\tresponses\"G\n" +
 	"\x11TunnelReadRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x12\n" +
-	"\x04keys\x18\x02 \x03(\tR\x04keys\x12\x1f\n" +
-	"\vcached_only\x18\x05 \x01(\bR\n" +
-	"cachedOnly\"N\n" +
+	"\x04keys\x18\x02 \x03(\tR\x04keysJ\x04\b\x05\x10\x06\"N\n" +
 	"\x12TunnelReadResponse\x128\n" +
 	"\aresults\x18\x01 \x03(\v2\x1e.rkcy.edge.v1.TunnelReadResultR\aresults\"}\n" +
 	"\x10TunnelReadResult\x12\x14\n" +

@@ -119,7 +119,6 @@ func (m *TunnelReadRequest) CloneVT() *TunnelReadRequest {
 	}
 	r := new(TunnelReadRequest)
 	r.Concern = m.Concern
-	r.CachedOnly = m.CachedOnly
 	if rhs := m.Keys; rhs != nil {
 		tmpContainer := make([]string, len(rhs))
 		copy(tmpContainer, rhs)
@@ -332,9 +331,6 @@ func (this *TunnelReadRequest) EqualVT(that *TunnelReadRequest) bool {
 		if vx != vy {
 			return false
 		}
-	}
-	if this.CachedOnly != that.CachedOnly {
-		return false
 	}
 	return string(this.unknownFields) == string(that.unknownFields)
 }
@@ -642,16 +638,6 @@ func (m *TunnelReadRequest) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
-	if m.CachedOnly {
-		i--
-		if m.CachedOnly {
-			dAtA[i] = 1
-		} else {
-			dAtA[i] = 0
-		}
-		i--
-		dAtA[i] = 0x28
-	}
 	if len(m.Keys) > 0 {
 		for iNdEx := len(m.Keys) - 1; iNdEx >= 0; iNdEx-- {
 			i -= len(m.Keys[iNdEx])
@@ -894,9 +880,6 @@ func (m *TunnelReadRequest) SizeVT() (n int) {
 			l = len(s)
 			n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 		}
-	}
-	if m.CachedOnly {
-		n += 2
 	}
 	n += len(m.unknownFields)
 	return n
