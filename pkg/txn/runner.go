@@ -4,12 +4,10 @@ import (
 	"context"
 	"fmt"
 	"time"
-	"unicode/utf8"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
@@ -40,17 +38,8 @@ const MaxTimeout = 24 * time.Hour
 // [TypedStep.Final], and follow no read. Otherwise it fails with errcode.FailedPrecondition, and with the detail
 // errdetail.OutcomeKept if the earlier write has committed.
 func WithIdempotency(ctx context.Context, key string, fingerprint []byte) (context.Context, error) {
-	switch {
-	case key == "":
-		return nil, Errorf(errcode.InvalidArgument, "the idempotency key is empty")
-	case len(key) > txnlimit.MaxIdempotencyKeyBytes:
-		return nil, Errorf(errcode.InvalidArgument, "the idempotency key has %d bytes; at most %d are allowed",
-			len(key), txnlimit.MaxIdempotencyKeyBytes)
-	case !utf8.ValidString(key):
-		return nil, Errorf(errcode.InvalidArgument, "the idempotency key is not valid UTF-8")
-	case !txnctx.MayUseKey(txnctx.CallerOf(ctx), key):
-		return nil, Errorf(errcode.InvalidArgument,
-			"the idempotency key %q could be guessed, and anonymous users share their keys; use a random UUID of version 4 or 7", key)
+	if err := txnctx.CheckKey(txnctx.CallerOf(ctx), key); err != nil {
+		return nil, Errorf(errcode.InvalidArgument, "%s", err)
 	}
 	return txnctx.WithKey(ctx, key, fingerprint), nil
 }

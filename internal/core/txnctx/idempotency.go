@@ -5,8 +5,11 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"errors"
+	"fmt"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/google/uuid"
 
@@ -46,6 +49,27 @@ func IsRandomKey(key string) bool {
 	}
 	_, ok := parseUUID(rest)
 	return ok
+}
+
+// HasOptions reports whether ctx changes how a transaction is submitted, other than by its caller and its trace.
+func HasOptions(ctx context.Context) bool {
+	return ctx.Value(requestKey{}) != nil || ctx.Value(redriveKey{}) != nil || Explaining(ctx)
+}
+
+// CheckKey returns an error, which is meant for the client, unless key is a valid idempotency key of c.
+func CheckKey(c Caller, key string) error {
+	switch {
+	case key == "":
+		return errors.New("the idempotency key is empty")
+	case len(key) > txnlimit.MaxIdempotencyKeyBytes:
+		return fmt.Errorf("the idempotency key has %d bytes; at most %d are allowed", len(key), txnlimit.MaxIdempotencyKeyBytes)
+	case !utf8.ValidString(key):
+		return errors.New("the idempotency key is not valid UTF-8")
+	case !MayUseKey(c, key):
+		return fmt.Errorf(
+			"the idempotency key %q could be guessed, and anonymous users share their keys; use a random UUID of version 4 or 7", key)
+	}
+	return nil
 }
 
 // MayUseKey reports whether c may use an idempotency key. Anonymous users share their keys, so whoever guessed a key could

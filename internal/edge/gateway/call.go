@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"time"
 
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
@@ -37,29 +35,21 @@ func (s *Gateway) Call(ctx context.Context, caller auth.Principal, asJSON bool, 
 		return "", true, full.Err()
 	}
 	defer reservation.Release()
-	r := &dispatch.RequestCtx{Conn: dispatch.EnclosedConn(ctx), Start: time.Now(), Method: e.GetMethod(), Body: e.GetBody(),
-		Key: e.GetIdempotencyKey()}
-	r.Conn.Discards = true
-	r.Conn.Protocol, r.Conn.Codec, r.Conn.Header = caller.Kind, frame.Proto, nil
+	conn := dispatch.EnclosedConn(ctx)
+	conn.Protocol, conn.Codec, conn.Header, conn.Discards = caller.Kind, frame.Proto, nil, true
 	if asJSON {
-		r.Conn.Codec = frame.JSON
+		conn.Codec = frame.JSON
 	}
+	timeout, invalid := dispatch.TimeoutOf(e.GetTimeout(), 0)
+	if invalid != nil {
+		return "", false, invalid.Err()
+	}
+	r := &dispatch.RequestCtx{Method: e.GetMethod(), Body: e.GetBody(), Key: e.GetIdempotencyKey(), Timeout: timeout}
 	for name, value := range e.GetHeaders() {
 		r.Header = append(r.Header, dispatch.Field{Name: name, Value: value})
 	}
-	var st *status.Status
-	r.Timeout, st = dispatch.TimeoutOf(e.GetTimeout(), 0)
-	if st == nil {
-		st = c.Resolve(r)
-	}
-	if _, n := r.Credential(); st == nil && n > 0 {
-		st = rpcstatus.New(codes.InvalidArgument, "", nil, "the request of a schedule or source cannot have credentials; remove the header")
-	}
-	if st != nil {
-		c.Finish(r, st)
-	} else if c.Enter(r) {
-		c.RunHandler(r) // the values in ctx, such as a redrive, must reach the transaction
-	}
+	c.Call(conn, r)
+	r = r.Wait()
 	txnIDs = strings.Join(dispatch.ToMetadata(r.ResponseHeader)[dispatch.TxnIDKey], ", ")
 	if outcome.IsCommitted(r.Status) { // only the response is missing, which nobody reads
 		return txnIDs, false, nil

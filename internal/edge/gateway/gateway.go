@@ -50,6 +50,9 @@ type Gateway struct {
 
 // New returns a gateway for the given services. It starts goroutines, so the caller must call Close.
 func New(cfg dispatch.Config, services ...dispatch.Service) (_ *Gateway, err error) {
+	if err := dispatch.CheckGRPC(); err != nil {
+		return nil, err
+	}
 	c, err := dispatch.New(cfg)
 	if err != nil {
 		return nil, err
@@ -94,35 +97,35 @@ func (s *Gateway) register(list []dispatch.Service) error {
 	edgev1.RegisterCallServiceServer(builtin, httpapi.CallService{Sockets: s.sockets})
 	healthv1.RegisterHealthServer(builtin, s.health)
 	edgev1.RegisterClockServiceServer(builtin, httpapi.Clock{Now: s.calls.Config.Clock})
-	for _, m := range builtin.Methods { // they do not count as requests, and the shared stream checks credentials itself
-		m.OverGRPC = m.Stream
-		if m.Unary != nil {
-			serve := func(srv any, stream grpc.ServerStream) error {
-				receive := stream.RecvMsg
-				if m.Input.Descriptor().Fields().Len() == 0 { // GetTime has no limit, so a client must not keep it waiting
-					receive = func(any) error { return nil }
-				}
-				out, err := m.Unary(srv, stream.Context(), receive, nil)
-				if err != nil {
-					return err
-				}
-				return stream.SendMsg(out)
-			}
-			// gRPC applies its stream interceptor only to methods that stream.
-			m.OverGRPC = func(srv any, stream grpc.ServerStream) error { return s.endWithServer(srv, stream, m.Info, serve) }
-		}
+	if err := errors.Join(append(services.Errs, builtin.Errs...)...); err != nil {
+		return err
 	}
-	for _, r := range []*dispatch.Registrar{services, builtin} {
-		if err := errors.Join(r.Errs...); err != nil {
-			return err
-		}
-		r.Serve(s.grpc, s.calls.Config.DefaultTimeout)
-	}
+	services.Serve(s.grpc, s.calls.Config.DefaultTimeout, s.calls.ServeGRPC)
+	builtin.Serve(s.grpc, s.calls.Config.DefaultTimeout, s.serveBuiltin)
 	for _, desc := range services.Services {
 		s.names = append(s.names, desc.ServiceName)
 	}
 	reflection.Register(s.grpc)
 	return nil
+}
+
+// serveBuiltin serves a method that does not count as a request. The shared stream checks credentials itself.
+func (s *Gateway) serveBuiltin(m *dispatch.Method, stream grpc.ServerStream) error {
+	if m.Unary == nil {
+		return m.Stream(m.Impl, stream)
+	}
+	// gRPC applies its stream interceptor only to methods that stream.
+	return s.endWithServer(m.Impl, stream, m.Info, func(srv any, stream grpc.ServerStream) error {
+		receive := stream.RecvMsg
+		if m.Input.Descriptor().Fields().Len() == 0 { // GetTime has no limit, so a client must not keep it waiting
+			receive = func(any) error { return nil }
+		}
+		out, err := m.Unary(srv, stream.Context(), receive, nil)
+		if err != nil {
+			return err
+		}
+		return stream.SendMsg(out)
+	})
 }
 
 // headerTimeout limits the arrival of each HTTP/1 header, and the TLS handshake.

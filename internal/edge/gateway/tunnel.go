@@ -27,20 +27,19 @@ func (s *Gateway) ServeTunnel(stream grpc.ServerStream) error {
 		return rpcstatus.New(codes.Unimplemented, "", nil,
 			"this edge does not serve %.200q in the tunnel; the method must be hand-written, unary and marked internal", call.Method).Err()
 	}
-	r := &dispatch.RequestCtx{Conn: call.Conn(ctx), Target: m, Decode: stream.RecvMsg}
+	conn, r := call.Conn(ctx), &dispatch.RequestCtx{Target: m, Decode: stream.RecvMsg}
 	if !call.Enclosed {
 		// Like a WebSocket, the call is unknown to the gateway's servers, but the drain must wait for it.
-		leave, st := s.sockets.Enter(r.Conn.Client, admission.Cost{admission.Requests: 1})
+		leave, st := s.sockets.Enter(conn.Client, admission.Cost{admission.Requests: 1})
 		if st != nil {
 			return st.Err()
 		}
 		defer leave()
 	}
 	defer context.AfterFunc(s.sockets.Work, r.Cancel)()
-	defer func() { r.Unsent.Release() }()
-	if c.Enter(r) {
-		c.RunHandler(r)
-	}
+	c.Call(conn, r)
+	r = r.Wait()
+	defer r.Unsent.Release()
 	if r.Status != nil {
 		return r.Status.Err()
 	}

@@ -1,7 +1,6 @@
 package dispatch
 
 import (
-	"context"
 	"hash/fnv"
 	"slices"
 	"strconv"
@@ -35,8 +34,11 @@ type tags struct {
 
 // makeTag returns an entity tag: the version in quotes, such as "3". If read is not nil, it is the response to a
 // read, whose hash is appended, as in "3-5a0c…", because the response may include other data that changes while
-// the instance's version stays the same.
+// the instance's version stays the same. Version 0 has no tag.
 func makeTag(version uint64, read proto.Message) (string, error) {
+	if version == 0 {
+		return "", nil
+	}
 	text := strconv.FormatUint(version, 10)
 	if read != nil {
 		raw, err := codec.Marshal(read)
@@ -50,16 +52,17 @@ func makeTag(version uint64, read proto.Message) (string, error) {
 	return `"` + text + `"`, nil
 }
 
-// setTag sets the ETag header to the result of makeTag, unless the version is 0.
-func (r *RequestCtx) setTag(version uint64, read proto.Message) error {
-	if version == 0 {
+// setTag sets the ETag header, unless tag is "". It returns a "not modified" error if that of a read matches If-None-Match.
+func (r *RequestCtx) setTag(tag string, isRead bool) error {
+	if tag == "" {
 		return nil
 	}
-	tag, err := makeTag(version, read)
-	if err == nil {
-		r.setHeader(ETagKey, tag)
+	r.setHeader(ETagKey, tag)
+	if isRead && r.options.ifNoneMatch != nil && r.options.ifNoneMatch.names(tag) {
+		return rpcstatus.New(codes.FailedPrecondition, errreason.NotModified, map[string]string{ETagKey: tag},
+			"not modified: the response matches the tag %s", tag).Err()
 	}
-	return err
+	return nil
 }
 
 // versionIn returns the version in a tag created by makeTag. It rejects weak tags, because If-Match
@@ -150,7 +153,7 @@ func (o *requestOptions) condition(read bool) (*txn.Precondition, error) {
 		}
 	}
 	switch {
-	case o.ifNoneMatch == nil || read: // for a read, the tag method checks If-None-Match against the response instead
+	case o.ifNoneMatch == nil || read: // for a read, setTag checks If-None-Match against the response instead
 	case o.ifNoneMatch.any:
 		p.Absent = true
 	default:
@@ -164,6 +167,9 @@ func (o *requestOptions) condition(read bool) (*txn.Precondition, error) {
 
 // require adds the precondition in the request's If-Match and If-None-Match headers to a step.
 func (o *requestOptions) require(step *txn.Step) error {
+	if o.ifMatch == nil && o.ifNoneMatch == nil {
+		return nil
+	}
 	if o.effects.committed.Load() { // the request's own write may have changed the version that the headers name
 		return nil
 	}
@@ -188,13 +194,11 @@ func (o *requestOptions) remember(step txn.Step, r *txn.Result) {
 	}
 }
 
-// tag sets the ETag header. It returns a "not modified" error if a read matches If-None-Match.
-func (o *requestOptions) tag(ctx context.Context, response proto.Message) error {
+// tagResponse is setTag for the response of a wrapped call.
+func (r *RequestCtx) tagResponse(response proto.Message) error {
+	o := &r.options
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.version == 0 {
-		return nil
-	}
 	if !o.read {
 		response = nil
 	}
@@ -202,12 +206,7 @@ func (o *requestOptions) tag(ctx context.Context, response proto.Message) error 
 	if err != nil {
 		return err
 	}
-	setHeader(ctx, ETagKey, tag)
-	if o.read && o.ifNoneMatch != nil && o.ifNoneMatch.names(tag) {
-		return rpcstatus.New(codes.FailedPrecondition, errreason.NotModified, map[string]string{ETagKey: tag},
-			"not modified: the response matches the tag %s", tag).Err()
-	}
-	return nil
+	return r.setTag(tag, o.read)
 }
 
 // CachePolicy lets clients cache a response that has an ETag, but makes them revalidate it.

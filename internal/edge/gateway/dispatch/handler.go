@@ -37,7 +37,7 @@ type Invoker struct {
 	warnings    *Warnings
 }
 
-func (c *Invoker) callStream(r *RequestCtx, stream grpc.ServerStream, handler grpc.StreamHandler) (st *status.Status) {
+func (c *Invoker) callStream(r *RequestCtx, stream grpc.ServerStream) (st *status.Status) {
 	defer c.failures.guard(r, &st)
 	ctx, cancel := c.NewContext(r)
 	defer cancel()
@@ -46,7 +46,7 @@ func (c *Invoker) callStream(r *RequestCtx, stream grpc.ServerStream, handler gr
 	if r.Target.appliesRules && len(r.values(RevealKey)) > 0 {
 		return c.failures.fail(ctx, r, errRevealInStream())
 	}
-	if err := handler(r.Target.Impl, stream); err != nil {
+	if err := r.Target.serveStream(r.Target.Impl, stream); err != nil {
 		return c.failures.fail(ctx, r, err)
 	}
 	return nil
@@ -69,6 +69,7 @@ func (c *Invoker) NewContext(r *RequestCtx) (context.Context, context.CancelFunc
 	return context.WithDeadline(ctx, r.Deadline)
 }
 
+// callHandler runs a wrapped call, and sets its response.
 func (c *Invoker) callHandler(r *RequestCtx) (st *status.Status) {
 	defer c.failures.guard(r, &st)
 	ctx, cancel := c.NewContext(r)
@@ -88,7 +89,13 @@ func (c *Invoker) callHandler(r *RequestCtx) (st *status.Status) {
 		if err != nil {
 			return nil, err
 		}
-		end = r.withLease(end)
+		if g := r.Target.gen; g != nil {
+			runner := g.runner
+			if r.mayLease() {
+				runner.leased = r.Target.leased
+			}
+			end = g.handler(runner.Run)
+		}
 		return c.withOptions(ctx, r, in, func(ctx context.Context, in any) (any, error) { return c.intercept(ctx, r, in, info, end) })
 	}
 	out, err := r.Target.Unary(r.Target.Impl, ctx, r.decodeRequest, around)
@@ -123,7 +130,9 @@ func (r *RequestCtx) cancelWith(cancel context.CancelFunc) {
 // intercept calls a method within the application's interceptors. It applies the visibility rules outside them,
 // because they can replace the response.
 func (c *Invoker) intercept(ctx context.Context, r *RequestCtx, in any, info *grpc.UnaryServerInfo, call grpc.UnaryHandler) (any, error) {
-	ctx = withPossibleMasks(ctx, r.Target, in)
+	if masks := r.Target.possibleMasks(access.CallerFrom(ctx), in); masks != "" {
+		ctx = txnctx.WithPossibleMasks(ctx, masks)
+	}
 	call, isAuthorized := c.visibility.watchAuthorized(r, call)
 	end := func(ctx context.Context, in any) (any, error) {
 		headers := r.headerCount()

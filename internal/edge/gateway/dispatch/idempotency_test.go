@@ -2,7 +2,6 @@ package dispatch
 
 import (
 	"bytes"
-	"context"
 	"testing"
 
 	"google.golang.org/grpc/metadata"
@@ -18,11 +17,12 @@ func TestFingerprint(t *testing.T) {
 	sent := &rkcyv1.Visit{Attempt: 1}
 	take := func(method string, m proto.Message, more ...string) []byte {
 		t.Helper()
-		out, err := fingerprintOf(metadata.NewIncomingContext(t.Context(), metadata.Pairs(more...)), method, m)
+		r := &RequestCtx{Conn: &ConnCtx{Header: metadata.Pairs(more...)}, Target: &Method{Name: method, Input: m.ProtoReflect().Type()}}
+		out, err := r.fingerprint(m, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
-		return out
+		return out[:]
 	}
 	first := take("/a", sent)
 	if !bytes.Equal(first, take("/a", sent)) {
@@ -49,8 +49,8 @@ func TestIdempotencyKeysOfRequests(t *testing.T) {
 		"none": {nil, 0}, "one": {[]string{"k"}, 0}, "empty": {[]string{""}, errcode.InvalidArgument},
 		"two": {[]string{"k", "l"}, errcode.InvalidArgument}, "long": {[]string{string(make([]byte, 257))}, errcode.InvalidArgument},
 	} {
-		ctx := metadata.NewIncomingContext(context.Background(), metadata.MD{IdempotencyKey: c.keys})
-		if _, err := withIdempotency(ctx, &Method{}, &rkcyv1.Visit{}, false); txn.CodeOf(err) != c.want {
+		r := &RequestCtx{Conn: &ConnCtx{Header: metadata.MD{IdempotencyKey: c.keys}}, Client: &Client{}}
+		if err := r.readOptions(); txn.CodeOf(err) != c.want {
 			t.Errorf("%s: got %v", name, err)
 		}
 	}
@@ -58,8 +58,9 @@ func TestIdempotencyKeysOfRequests(t *testing.T) {
 
 func TestExplainRequiresOperator(t *testing.T) {
 	for role, want := range map[auth.Role]errcode.Code{auth.Submitter: errcode.PermissionDenied, auth.Operator: 0} {
-		ctx := auth.WithPrincipal(metadata.NewIncomingContext(t.Context(), metadata.Pairs(ExplainKey, "true")), auth.Principal{Role: role})
-		if _, err := withIdempotency(ctx, &Method{}, &rkcyv1.Empty{}, false); txn.CodeOf(err) != want {
+		ctx := auth.WithPrincipal(t.Context(), auth.Principal{Role: role})
+		r := &RequestCtx{Conn: &ConnCtx{Header: metadata.Pairs(ExplainKey, "true")}, Client: ClientOf(ctx, "")}
+		if err := r.readOptions(); txn.CodeOf(err) != want {
 			t.Errorf("%v: got %v, want code %v", role, err, want)
 		}
 	}

@@ -3,10 +3,7 @@ package dispatch
 import (
 	"context"
 
-	"google.golang.org/grpc"
-
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
-	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -17,7 +14,7 @@ type DirectReader func(ctx context.Context, step txn.Step) (_ txn.Result, served
 
 // directReaderOf returns the DirectReader that a method tries before its transaction, or nil.
 func (c Config) directReaderOf(m *Method) DirectReader {
-	if _, generated := m.Impl.(rkcyimpl.Service); generated && m.crud == rkcyv1.Crud_READ {
+	if m.gen != nil && m.crud == rkcyv1.Crud_READ {
 		return c.Direct
 	}
 	return nil
@@ -33,18 +30,4 @@ func (l DirectReader) read(ctx context.Context, step txn.Step) (_ txn.Result, se
 		return txn.Result{}, false, nil
 	}
 	return l(ctx, step)
-}
-
-// leasedKey is the context key of the DirectReader that Runner tries first.
-type leasedKey struct{}
-
-// withLease returns the handler of r, which is call unless r may be leased. Interceptors are outside it, so their own reads
-// remain transactions.
-func (r *RequestCtx) withLease(call grpc.UnaryHandler) grpc.UnaryHandler {
-	if !r.mayLease() {
-		return call
-	}
-	return func(ctx context.Context, in any) (any, error) {
-		return call(context.WithValue(ctx, leasedKey{}, r.Target.leased), in)
-	}
 }

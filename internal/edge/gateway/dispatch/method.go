@@ -76,15 +76,14 @@ type Method struct {
 	// leased is nil unless the method is a generated read.
 	leased DirectReader
 
-	fastPath    *fastPath // nil if every call needs RunHandler
+	// gen is nil if the method is written by hand.
+	gen *generated
+	// serveStream is Stream within all interceptors.
+	serveStream grpc.StreamHandler
+
 	spanOptions []trace.SpanStartOption
 	labels      [][]metric.RecordOption // by status code; nil if the method is not measured
 	traffic     methodTraffic
-
-	// OverGRPC serves a gRPC call of the method.
-	OverGRPC grpc.StreamHandler
-	// InProcess serves a call of a streaming method within an HTTP request or on a WebSocket.
-	InProcess grpc.StreamHandler
 }
 
 // MethodTable maps full method names to methods. It does not change after New returns.
@@ -132,9 +131,9 @@ func (r *Registrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
 	}
 }
 
-// Serve registers the methods with a gRPC server. It registers unary methods as streams too, so
-// that limits apply before the request is read.
-func (r *Registrar) Serve(server *grpc.Server, receiveTimeout time.Duration) {
+// Serve registers the methods with a gRPC server, which passes their calls to serve. It registers unary methods as streams
+// too, so that limits apply before the request is read.
+func (r *Registrar) Serve(server *grpc.Server, receiveTimeout time.Duration, serve func(*Method, grpc.ServerStream) error) {
 	for i, desc := range r.Services {
 		streams := *desc
 		streams.Methods, streams.Streams = nil, nil
@@ -144,15 +143,15 @@ func (r *Registrar) Serve(server *grpc.Server, receiveTimeout time.Duration) {
 			}
 			streams.Streams = append(streams.Streams, grpc.StreamDesc{
 				StreamName: m.Name[len(desc.ServiceName)+2:], ServerStreams: m.Info.IsServerStream, ClientStreams: m.Info.IsClientStream,
-				Handler: func(srv any, stream grpc.ServerStream) error {
+				Handler: func(_ any, stream grpc.ServerStream) error {
 					if IsBuiltin(m.Name) { // endWithServer wraps the stream
-						return rpcstatus.FitError(m.OverGRPC(srv, stream))
+						return rpcstatus.FitError(serve(m, stream))
 					}
 					call := NewRemoteStream(stream)
 					if !m.Info.IsClientStream { // a client stream may be silent for any length of time
 						call.ReceiveTimeout = receiveTimeout
 					}
-					return rpcstatus.FitError(m.OverGRPC(srv, call))
+					return rpcstatus.FitError(serve(m, call))
 				},
 			})
 		}
@@ -316,13 +315,12 @@ func (c *Calls) Register(list []Service) (*Registrar, error) {
 	return services, nil
 }
 
-// prepare sets the entry points of a method.
+// prepare does for a method what would otherwise be done for each call.
 func (c *Calls) prepare(m *Method) {
 	c.Observer.Prepare(m)
 	if m.Unary != nil {
-		m.fastPath = newFastPath(c, m)
+		m.gen = newGenerated(m, len(c.Config.Interceptors) > 0)
 		m.leased = c.Config.directReaderOf(m)
-		m.OverGRPC = func(_ any, stream grpc.ServerStream) error { return c.serveUnary(m, stream) }
 		return
 	}
 	var around []grpc.StreamServerInterceptor
@@ -344,12 +342,7 @@ func (c *Calls) prepare(m *Method) {
 		next := handler
 		handler = func(srv any, stream grpc.ServerStream) error { return i(srv, stream, m.Info, next) }
 	}
-	m.OverGRPC = func(_ any, stream grpc.ServerStream) error {
-		return c.serveStream(c.Peers.RemoteConn(stream.Context()), m, stream, handler)
-	}
-	m.InProcess = func(_ any, stream grpc.ServerStream) error {
-		return c.serveStream(EnclosedConn(stream.Context()), m, stream, handler)
-	}
+	m.serveStream = handler
 }
 
 // IsBuiltin reports whether method belongs to the health or the reflection service.

@@ -1,6 +1,7 @@
 package dispatch
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"maps"
@@ -14,6 +15,7 @@ import (
 	"time"
 
 	"go.opentelemetry.io/otel/trace"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
@@ -21,12 +23,12 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // ConnCtx is what the calls on one connection have in common. A plain gRPC call or an HTTP request has its own.
@@ -37,7 +39,9 @@ type ConnCtx struct {
 	Protocol string          // for the access log
 	Codec    frame.Codec
 	// Header has the defaults for the headers of each call.
-	Header      metadata.MD
+	Header metadata.MD
+	// webHeader, if not nil, replaces Header for the one call of an HTTP request. Few such calls need it as metadata.
+	webHeader   http.Header
 	peer        *peer.Peer // the client, behind any trusted proxies; nil if it is unknown
 	From        string     // the address of peer, or ""
 	certificate *x509.Certificate
@@ -113,10 +117,38 @@ func EnclosedConn(ctx context.Context) *ConnCtx {
 	return conn
 }
 
-// DispatchCtx is a frame: calls that have arrived together on one connection.
-type DispatchCtx struct {
-	Conn     *ConnCtx
-	Requests []*RequestCtx
+// goroutine returns the kind of goroutine on which the connection starts its calls.
+func (c *ConnCtx) goroutine() goroutine {
+	switch {
+	case c.done != nil:
+		return shared
+	case c.written != nil:
+		return borrowed
+	}
+	return own
+}
+
+// values returns a context with the values that apply to a call's transaction, such as those of HTTP middleware. The calls
+// of a frame have none.
+func (c *ConnCtx) values() context.Context {
+	if c.done != nil {
+		return context.Background()
+	}
+	return c.Ctx
+}
+
+// webNames has the spelling in an http.Header of the names that every call looks up, which would otherwise allocate.
+var webNames = map[string]string{
+	IdempotencyKey: "Idempotency-Key", IfMatchKey: "If-Match", IfNoneMatchKey: "If-None-Match", PreferKey: "Prefer",
+	ExplainKey: "Rkcy-Explain", txnctx.HeaderTraceparent: "Traceparent",
+}
+
+// header returns the values of a header, whose name is in lower case.
+func (c *ConnCtx) header(name string) []string {
+	if c.webHeader != nil {
+		return c.webHeader.Values(cmp.Or(webNames[name], name))
+	}
+	return c.Header[name]
 }
 
 // Field is a header or a trailer.
@@ -149,6 +181,17 @@ type RequestCtx struct {
 	Conn   *ConnCtx
 	Target *Method
 	Client *Client
+
+	// Whichever goroutine advances the call owns the fields from here to progress.
+	calls *Calls
+	stage stage
+	// wrapped is true if the method runs like one of gRPC: on a goroutine, with a context and decoded messages.
+	wrapped bool
+	// detached is true once the call has had a goroutine of its own.
+	detached bool
+	// unread, if not nil, is the gRPC call from which to read Body once the call is admitted.
+	unread  grpc.ServerStream
+	options requestOptions
 	// message is the layer that the call shares with others of its frame, or nil.
 	message *message
 	// decode, if not nil, decodes the request in place of Body.
@@ -167,9 +210,9 @@ type RequestCtx struct {
 	RouteCode int
 	// finished, if not nil, is closed when the call has finished.
 	finished chan struct{}
-	// txn and access describe the transaction of a call on the fast path.
-	txn    txnsubmit.Call
-	access rkcyv1.Access
+	// transaction and txn are unused if the call is wrapped.
+	transaction transaction
+	txn         txnsubmit.Call
 	// memo belongs to the last result that the call has shared with others, until the call has finished.
 	memo atomic.Pointer[txnsubmit.Memo]
 	progress
@@ -189,10 +232,21 @@ type progress struct {
 
 // Cancel tells the call that its caller has stopped waiting. The call finishes soon, possibly before Cancel returns.
 // A transaction that was already submitted continues to run. Cancel is safe for concurrent use.
-func (r *RequestCtx) Cancel() { r.abandon(context.Canceled) }
+func (r *RequestCtx) Cancel() {
+	if cancel := r.abandon(context.Canceled); cancel != nil {
+		cancel()
+	}
+}
 
-// abandon is like Cancel. cause is the error of the caller's context.
-func (r *RequestCtx) abandon(cause error) {
+// stopped returns the reason why the caller has stopped waiting, or nil.
+func (r *RequestCtx) stopped() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return cmp.Or(r.canceled, r.Conn.Ctx.Err())
+}
+
+// abandon is like Cancel, but leaves it to the caller to end the call's context, if it has one.
+func (r *RequestCtx) abandon(cause error) context.CancelFunc {
 	r.mu.Lock()
 	r.canceled = cause
 	cancel, started := r.cancel, r.started
@@ -200,9 +254,7 @@ func (r *RequestCtx) abandon(cause error) {
 	if started {
 		r.txn.Abandon(cause)
 	}
-	if cancel != nil {
-		cancel()
-	}
+	return cancel
 }
 
 // Pending describes the transaction of a finished call if it continues asynchronously, and is nil otherwise. Response
@@ -232,13 +284,16 @@ func (r *RequestCtx) values(name string) (values []string) {
 		}
 	}
 	if values == nil {
-		return r.Conn.Header[name]
+		return r.Conn.header(name)
 	}
 	return values
 }
 
 // Metadata returns all request headers. The result must not be modified.
 func (r *RequestCtx) Metadata() metadata.MD {
+	if r.Conn.webHeader != nil {
+		return MetadataOf(r.Conn.webHeader, true)
+	}
 	if len(r.Header) == 0 && r.Key == "" {
 		return r.Conn.Header
 	}

@@ -9,7 +9,6 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -40,14 +39,17 @@ func (m *Method) masksFor(c txn.Caller) bool {
 	return m.sensitiveCrud != rkcyv1.Crud_CRUD_UNSPECIFIED && !c.EndUser
 }
 
-// withPossibleMasks returns the context for a call of m. If its client may have read parts of the request masked, its
-// transactions cannot overwrite a value with such a mask.
-func withPossibleMasks(ctx context.Context, m *Method, in any) context.Context {
+// mayGetMasksFrom reports whether a caller may have read parts of a request of m masked.
+func (m *Method) mayGetMasksFrom(c txn.Caller) bool { return m.takesMasks && !c.EndUser }
+
+// possibleMasks returns the argument for txnctx.WithPossibleMasks, with which the transactions of a call cannot overwrite a
+// value with such a mask.
+func (m *Method) possibleMasks(c txn.Caller, in any) string {
 	request, ok := in.(proto.Message)
-	if !ok || !m.takesMasks || access.CallerFrom(ctx).EndUser {
-		return ctx
+	if !ok || !m.mayGetMasksFrom(c) {
+		return ""
 	}
-	return txnctx.WithPossibleMasks(ctx, access.PossibleMasks(request))
+	return access.PossibleMasks(request)
 }
 
 // withReveal applies the header RevealKey of a unary call. It returns only once the audit log has the entry.

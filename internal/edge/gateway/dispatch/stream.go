@@ -48,7 +48,7 @@ type remoteStream struct {
 	backlog backlog
 }
 
-// wireStream has methods of gRPC's transport that are not part of its public interface. Tests fail if they go away.
+// wireStream has methods of gRPC's transport that are not part of its public interface. See CheckGRPC.
 type wireStream interface {
 	WriteStatus(*status.Status) error
 	RecvCompress() string

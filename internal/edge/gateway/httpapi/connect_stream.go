@@ -41,7 +41,7 @@ func (s *connectServer) stream(ctx context.Context, conn connect.StreamingHandle
 	// A stream can be silent for a long time, so only sends have a deadline.
 	_ = out.control.SetWriteDeadline(time.Time{})
 	defer out.setWriteDeadline() // limits the writes that connect-go and net/http make after we return
-	err := c.method.InProcess(c.method.Impl, out)
+	err := s.web.Stream(dispatch.EnclosedConn(out.Context()), c.method, out)
 	if !c.wroteHeader {
 		out.SetHeaders(c.Header())
 	}

@@ -61,7 +61,7 @@ func (g *Handler) serveLines(ctx context.Context, w http.ResponseWriter, r *http
 	_ = out.control.SetReadDeadline(time.Time{})
 	_ = out.control.SetWriteDeadline(time.Time{})
 	defer out.setWriteDeadline() // limits the writes that net/http makes after we return
-	err := m.InProcess(m.Impl, out)
+	err := g.Stream(dispatch.EnclosedConn(out.Context()), m, out)
 	if out.failed {
 		panic(http.ErrAbortHandler) // a line may be partly written
 	}

@@ -19,12 +19,12 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// This file connects package mux, which serves the connections that calls share, to DispatchFrame.
+// This file connects package mux, which serves the connections that calls share, to dispatch.Calls.
 
 // muxConfig returns the configuration of a shared connection. takeSubscription, if not nil, is offered each call first, and
 // reports whether it has taken it.
 func (s *Sockets) muxConfig(conn *dispatch.ConnCtx, takeSubscription func(*mux.Call) bool) mux.Config {
-	d := dispatch.DispatchCtx{Conn: conn}
+	var requests []*dispatch.RequestCtx
 	start := func(calls []*mux.Call) {
 		for _, call := range calls {
 			if takeSubscription != nil && takeSubscription(call) {
@@ -35,11 +35,11 @@ func (s *Sockets) muxConfig(conn *dispatch.ConnCtx, takeSubscription func(*mux.C
 			if call.Accepted {
 				r.Submitted = func(id txn.ID) { call.Accept(id.String()) }
 			}
-			call.Work, d.Requests = r, append(d.Requests, r)
+			call.Work, requests = r, append(requests, r)
 		}
-		s.DispatchFrame(&d)
-		clear(d.Requests)
-		d.Requests = d.Requests[:0]
+		s.Call(conn, requests...)
+		clear(requests)
+		requests = requests[:0]
 	}
 	ws, outbox := s.Config.WebSocket, s.Admission.Empty(conn.Reader.Account)
 	return mux.Config{

@@ -183,7 +183,7 @@ func (s *socket) takeSubscription(call *mux.Call) bool {
 		}
 		response := &frame.Response{}
 		stream = &partStream{dispatch.NewLocalStream(ctx, s.origin, md, m, decode), s.conn.Codec, call.Subscription(), s.server.Memory}
-		if err := m.InProcess(m.Impl, stream); err != nil {
+		if err := s.server.Stream(dispatch.EnclosedConn(stream.Ctx), m, stream); err != nil {
 			response.Status = rpcstatus.Complete(status.Convert(err))
 		}
 		call.Respond(response)

@@ -150,7 +150,7 @@ func (b *bench) Flush() {
 }
 
 func (b *bench) start(requests ...*RequestCtx) {
-	b.DispatchFrame(&DispatchCtx{Conn: b.conn, Requests: requests})
+	b.Call(b.conn, requests...)
 }
 
 func (b *bench) next() *RequestCtx {
@@ -166,9 +166,7 @@ func (b *bench) next() *RequestCtx {
 
 // tookFastPath reports whether a finished call was submitted without the context that a method needs.
 func (r *RequestCtx) tookFastPath() bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.cancel == nil && !reflect.ValueOf(r.txn).IsZero()
+	return !r.wrapped && !reflect.ValueOf(r.txn).IsZero()
 }
 
 func encode(t testing.TB, m proto.Message) []byte {
@@ -203,6 +201,7 @@ func TestFastPathEqualsHandler(t *testing.T) {
 	}
 	staff, user := token(auth.Principal{Name: "sam", Role: auth.Submitter}), token(auth.Principal{Name: "ann", Tenant: "t"})
 	traced := append(slices.Clone(staff), Field{Name: "traceparent", Value: "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"})
+	with := func(name, value string) []Field { return append(slices.Clone(staff), Field{Name: name, Value: value}) }
 	trade, id, original := encode(t, tradeRequest()), encode(t, &rpgv1.ReadCharacterRequest{Id: "brock"}), txn.NewID()
 	// The fields are out of order, and one is unknown.
 	shuffled := slices.Concat(encode(t, &rpgv1.TradeRequest{Rhs: tradeRequest().GetRhs()}),
@@ -231,8 +230,14 @@ func TestFastPathEqualsHandler(t *testing.T) {
 			method: tradeMethod, key: "k", header: staff, body: []byte(`{"lhs":{"character_id":"brock"}}`),
 			json: true, response: traded,
 		},
-		"command":  {method: fund, key: "k", header: staff, body: id, response: &rkcyv1.Response{Value: foreign, Version: 3}},
-		"read":     {method: read, key: "k", header: staff, body: id, response: &rkcyv1.Response{Value: foreign, Version: 3}},
+		"command":      {method: fund, key: "k", header: staff, body: id, response: &rkcyv1.Response{Value: foreign, Version: 3}},
+		"read":         {method: read, key: "k", header: staff, body: id, response: &rkcyv1.Response{Value: foreign, Version: 3}},
+		"If-Match":     {method: fund, key: "k", header: with(IfMatchKey, `"2"`), body: id, response: &rkcyv1.Response{Version: 3}},
+		"bad If-Match": {method: fund, header: with(IfMatchKey, "2"), body: id, want: codes.InvalidArgument, invalid: true},
+		"not modified": {
+			method: read, header: with(IfNoneMatchKey, "*"), body: id, response: &rkcyv1.Response{Value: foreign, Version: 3},
+			want: codes.FailedPrecondition,
+		},
 		"end user": {method: accept, header: user, body: id, response: &rkcyv1.Response{Value: foreign}},
 		"end user, stored": {
 			method: accept, key: "k", header: user, body: id,
@@ -324,6 +329,37 @@ func TestFastPathEqualsHandler(t *testing.T) {
 	}
 }
 
+// An overloaded edge must not choose the dearer way.
+func TestFlowControlWrapsNoCall(t *testing.T) {
+	b := newBench(t)
+	b.response = &rkcyv1.Response{}
+	if err := b.client.Deliver(encode(t, &rkcyv1.Response{FlowControl: &rkcyv1.FlowControl{SpacingNs: 1e6}})); err != nil {
+		t.Fatal(err)
+	}
+	b.start(&RequestCtx{Method: tradeMethod}, &RequestCtx{Method: tradeMethod})
+	for range 2 {
+		if r := b.next(); r.Status != nil || !r.tookFastPath() {
+			t.Errorf("got %v, wrapped: %v", r.Status, r.wrapped)
+		}
+	}
+}
+
+// The fake worker responds before it confirms the request.
+func TestSubmittedComesOnceBeforeTheResponse(t *testing.T) {
+	b := newBench(t)
+	b.response = &rkcyv1.Response{}
+	var ids []string
+	b.start(&RequestCtx{Method: tradeMethod, Submitted: func(id txn.ID) {
+		ids = append(ids, id.String())
+		if len(b.done) > 0 {
+			t.Error("the call has finished first")
+		}
+	}})
+	if r := b.next(); !r.tookFastPath() || !slices.Equal(ids, []string{lastValue(r.ResponseHeader, TxnIDKey)}) {
+		t.Errorf("%v were submitted, and the response has %v; wrapped: %v", ids, r.ResponseHeader, r.wrapped)
+	}
+}
+
 // Each call of a frame has its own credentials, even if it follows a call with others.
 func TestCallsOfFrameHaveOwnCredentials(t *testing.T) {
 	issuer := devtoken.New()
@@ -393,12 +429,12 @@ func TestFastPathAllocations(t *testing.T) {
 		cfg.ObserveCall = func(txn.Caller, string, codes.Code, time.Duration) {}
 	})
 	b.discard, b.receipts = true, make([]txnsubmit.Receipt, 0, 1)
-	body, requests, d := encode(t, tradeRequest()), make([]RequestCtx, 2*(runs+1)),
-		&DispatchCtx{Conn: b.conn, Requests: make([]*RequestCtx, 1)}
+	body, requests := encode(t, tradeRequest()), make([]RequestCtx, 2*(runs+1))
 	call := func() {
-		d.Requests[0], requests = &requests[0], requests[1:]
-		d.Requests[0].Method, d.Requests[0].Key, d.Requests[0].Body = tradeMethod, randomKey, body
-		b.DispatchFrame(d)
+		r := &requests[0]
+		requests = requests[1:]
+		r.Method, r.Key, r.Body = tradeMethod, randomKey, body
+		b.Call(b.conn, r)
 	}
 	n := testing.AllocsPerRun(runs, call)
 	t.Logf("%v allocations", n)

@@ -1,0 +1,196 @@
+package dispatch
+
+import (
+	"context"
+	"crypto/sha256"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// requestOptions holds what the headers of a unary call ask for, and the state needed to respond to them.
+type requestOptions struct {
+	key                  string // the idempotency key, or ""
+	explain              bool
+	ifMatch, ifNoneMatch *tags // If-Match and If-None-Match; nil if absent
+	async                bool
+	hasWait              bool
+	wait                 time.Duration
+	hasPassword          bool
+	effects              effects
+	// lookups is the runner that checkResponse asks for the key's record, or nil if the method needs no such check.
+	lookups txn.Runner
+	// shed is set once the platform has refused a transaction of the request for the time being.
+	shed atomic.Bool
+
+	mu      sync.Mutex
+	version uint64 // version of the instance that the last transaction addressed; 0 if unknown
+	read    bool   // the last transaction was read-only
+	asyncID txn.ID // transaction that continues asynchronously, if any
+}
+
+type requestOptionsKey struct{}
+
+// readOptions validates the options of r, and sets r.options.
+func (r *RequestCtx) readOptions() (err error) {
+	o := &r.options
+	on := r.values(ExplainKey)
+	o.explain = len(on) == 1 && on[0] == "true"
+	// An explanation shows everything that a function has read, even if the function then denies the request.
+	if p := &r.Client.principal; o.explain && r.Client.identified && p.Role < auth.Operator {
+		return txn.Errorf(errcode.PermissionDenied, "%s requires the role %s; %s has the role %s", ExplainKey, auth.Operator, p.ID(), p.Role)
+	}
+	if err := r.readKey(); err != nil {
+		return err
+	}
+	o.ifMatch, err = parseTags("If-Match", r.values(IfMatchKey))
+	if err != nil {
+		return err
+	}
+	o.ifNoneMatch, err = parseTags("If-None-Match", r.values(IfNoneMatchKey))
+	if err != nil {
+		return err
+	}
+	if prefer := r.values(PreferKey); len(prefer) > 0 {
+		return o.parsePrefer(prefer)
+	}
+	return nil
+}
+
+func (r *RequestCtx) readKey() error {
+	key := r.Key
+	if key == "" {
+		switch keys := r.Conn.header(IdempotencyKey); len(keys) {
+		case 0:
+			return nil
+		case 1:
+			key = keys[0]
+		default:
+			return txn.Errorf(errcode.InvalidArgument, "%s is given %d times; send it only once", IdempotencyKey, len(keys))
+		}
+	}
+	if err := txnctx.CheckKey(txnctx.Caller(r.Client.Caller), key); err != nil {
+		return txn.Errorf(errcode.InvalidArgument, "%s", err)
+	}
+	r.options.key = key
+	return nil
+}
+
+// begin applies the options to a transaction of the request. If it succeeds, the caller must call o.effects.end.
+func (o *requestOptions) begin(step *txn.Step) error {
+	if err := o.require(step); err != nil {
+		return err
+	}
+	return o.effects.begin(*step)
+}
+
+// withOptions calls next with the options in the request's headers, and sets the matching response headers.
+func (c *Invoker) withOptions(ctx context.Context, r *RequestCtx, in any, next grpc.UnaryHandler) (any, error) {
+	m, o := r.Target, &r.options
+	hasPassword := c.hasPassword(ctx, m, in)
+	settle, err := c.chargeOptionalPassword(r, hasPassword)
+	if err != nil {
+		return nil, err
+	}
+	defer settle()
+	if err := r.readOptions(); err != nil {
+		return nil, err
+	}
+	o.hasPassword = hasPassword
+	if o.explain {
+		ctx = txnctx.WithExplanation(ctx)
+	}
+	ctx, err = r.withKey(ctx, in)
+	if err != nil {
+		return nil, err
+	}
+	if o.hasWait && !o.async {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, o.wait)
+		defer cancel()
+	}
+	// A generated method always gets to its write, unless the request is invalid, and the platform's own ignore keys.
+	if !m.generated && !m.appliesRules {
+		o.lookups = c.runner
+	}
+	// An anonymous user could not look up the outcome, and the write of a request with a password needs runWithPassword.
+	if access.IsAnonymous(r.Client.Caller) || hasPassword {
+		o.async = false
+	}
+	c.development.warnOfClosedConcern(ctx, m, in)
+	out, err := next(context.WithValue(ctx, requestOptionsKey{}, o), in)
+	err = txnsubmit.ExplainedBy(ctx, err)
+	// Ask o whether a transaction continues asynchronously. The runner signals that with errAccepted, but the
+	// handler may have replaced that error with another, so the value of err cannot be relied on.
+	if o.reportApplied(ctx) && err != nil {
+		return m.Output.New().Interface(), nil // the error only signals an asynchronous transaction
+	}
+	if err != nil && !m.appliesRules && o.isForeignCommit(ctx, err) { // it may come from the method or from an interceptor
+		return nil, rpcstatus.UnfinishedError{Err: err}
+	}
+	if err != nil {
+		return nil, o.effects.qualify(err)
+	}
+	if response, ok := out.(proto.Message); ok && response.ProtoReflect().IsValid() {
+		err = r.tagResponse(response)
+	}
+	return out, err
+}
+
+// withKey applies the idempotency key of a wrapped call to ctx.
+func (r *RequestCtx) withKey(ctx context.Context, in any) (_ context.Context, err error) {
+	var sum [txnctx.FingerprintBytes]byte
+	switch m := r.Target; {
+	case r.options.key == "":
+		return ctx, nil
+	case m.ReadOnly: // a retried read returns current data
+		return txnsubmit.WithoutSharing(ctx), nil
+	case r.options.hasPassword: // nothing of the request may be hashed, because any other field could repeat the password
+		sum = fingerprint(m.Name, []byte("password"), nil)
+	case m.Route:
+		copy(sum[:], RouteCallOf(ctx).fingerprint(m))
+	default:
+		request, _ := in.(proto.Message)
+		sum, err = r.fingerprint(request, nil)
+	}
+	return txnctx.WithKey(ctx, r.options.key, sum[:]), err
+}
+
+// fingerprint returns the fingerprint of the request in, or of body if that is nil, which must have no unknown fields.
+func (r *RequestCtx) fingerprint(in proto.Message, body []byte) (none [txnctx.FingerprintBytes]byte, err error) {
+	var conditions []byte
+	for _, key := range [...]string{IfMatchKey, IfNoneMatchKey} {
+		for _, v := range r.values(key) {
+			conditions = append(conditions, key+v+"\x00"...)
+		}
+	}
+	if in != nil {
+		body, err = codec.Marshal(txnlimit.WithoutUnknown(in))
+		if err != nil {
+			return none, err
+		}
+	}
+	return fingerprint(r.Target.Name, conditions, codec.Canonical(r.Target.Input, body)), nil
+}
+
+// fingerprint hashes a request's method, conditional headers and canonical body, to detect an idempotency key that is
+// reused for a different request.
+func fingerprint(method string, conditions, body []byte) [txnctx.FingerprintBytes]byte {
+	var room [512]byte
+	text := append(append(append(room[:0], method...), 0), conditions...)
+	sum := sha256.Sum256(append(append(text, 0), body...))
+	return [txnctx.FingerprintBytes]byte(sum[:])
+}
