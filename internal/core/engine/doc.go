@@ -70,6 +70,7 @@
 //	loader       requests missing rows, for which visits then wait (loader.go, load.go, load_waiter.go)
 //	dispatcher   drops duplicates and routes the message by its kind
 //	executor     admits, runs, forwards and resolves visits (executor.go, admission.go, visit.go, resolution.go)
+//	run          runs the function of a visit, and its calls on handles of their rows (run.go, call.go, rows.go)
 //	runner       passes calls to the model
 //	output       collects the resulting records
 //
