@@ -32,10 +32,9 @@ type Mapping struct {
 	Indexes []string
 	// New returns an empty instance.
 	New func() proto.Message
-	// Encode returns one value per column: string, bool, int32, int64, float32, float64, []byte
-	// (for bytea and the JSON text of jsonb), or nil for NULL. It must be safe for concurrent use.
-	Encode func(proto.Message) ([]any, error)
-	// Decode is the inverse of Encode. It must be safe for concurrent use.
+	// Encode appends one value per column of an encoded instance to row. It must be safe for concurrent use.
+	Encode func(row *Row, instance []byte) error
+	// Decode is the inverse of Encode, followed by Row.Any. It must be safe for concurrent use.
 	Decode func([]any) (proto.Message, error)
 	// Index is set only by the platform, in the mappings of its index tables.
 	Index *IndexSource
@@ -56,7 +55,7 @@ type Column struct {
 	Key bool
 	// Index requests an index for lookups by equality.
 	Index bool
-	// NotNull is true if Encode never returns nil for the column. Key implies it.
+	// NotNull is true if Encode never returns NULL for the column. Key implies it.
 	NotNull bool
 }
 
@@ -137,19 +136,4 @@ func (m Mapping) KeyOf(values []any) string {
 		}
 	}
 	return txn.JoinKey(parts...)
-}
-
-// Row encodes an instance. It returns an error if the row does not fit the columns or does not have the given key.
-func (m Mapping) Row(key string, instance proto.Message) ([]any, error) {
-	values, err := m.Encode(instance)
-	if err != nil {
-		return nil, err
-	}
-	if len(values) != len(m.Columns) {
-		return nil, fmt.Errorf("the mapping returned %d values for %d columns", len(values), len(m.Columns))
-	}
-	if has := m.KeyOf(values); has != key {
-		return nil, fmt.Errorf("the instance has the key %q, which differs from the key that it is stored under", has)
-	}
-	return values, nil
 }

@@ -310,9 +310,12 @@ func mapping(name string) rkcyimpl.Mapping {
 	return rkcyimpl.Mapping{
 		Concern: name, Table: table(name), New: newMessage,
 		Columns: []rkcyimpl.Column{{Name: "id", Type: "text", Key: true}, {Name: "entries", Type: "text", NotNull: true}},
-		Encode: func(m proto.Message) ([]any, error) {
-			i := m.(*instance)
-			return []any{string(i.GetValue()), strings.Join(i.GetPaths(), " ")}, nil
+		Encode: func(row *rkcyimpl.Row, raw []byte) error {
+			i := newMessage().(*instance)
+			err := proto.Unmarshal(raw, i)
+			row.Values = append(row.Values, rkcyimpl.Value{Kind: rkcyimpl.KindText, Bytes: i.GetValue()},
+				rkcyimpl.Value{Kind: rkcyimpl.KindText, Bytes: []byte(strings.Join(i.GetPaths(), " "))})
+			return err
 		},
 		Decode: func(v []any) (proto.Message, error) {
 			id, _ := v[0].(string)

@@ -91,10 +91,28 @@ type feed struct {
 	postponed []entry
 	// blocks lists the idempotency records in the current cut.
 	blocks []*rkcyv1.Change
+	// placed holds the other changes during Finish. The index is the distance of a change from limit, so they need no sort.
+	placed []*rkcyv1.Change
 	// applied is the applied offset of the last cut.
 	applied storageapi.AppliedOffset
 	// reported is the limit of the cut that the database had when the Collector was created.
 	reported uint64
+}
+
+// put adds the change with the given sequence number, which must not be above f.limit, to the result of takeChanges.
+func (f *feed) put(number uint64, change *rkcyv1.Change) {
+	i := int(f.limit - number)
+	f.placed = append(f.placed, make([]*rkcyv1.Change, max(i+1-len(f.placed), 0))...)
+	f.placed[i] = change
+}
+
+// takeChanges returns the changes of the current cut in the order of the log, followed by its idempotency records.
+func (f *feed) takeChanges() []*rkcyv1.Change {
+	changes := slices.DeleteFunc(f.placed, func(c *rkcyv1.Change) bool { return c == nil })
+	slices.Reverse(changes)
+	changes = append(changes, f.blocks...)
+	f.placed, f.blocks = nil, nil
+	return changes
 }
 
 // selection summarizes the changes of one instance in a cut. They can arrive in any order, because each
@@ -414,14 +432,8 @@ func (c *Collector) Missing() (missing []storageapi.Partition) {
 // cut's. No partition may be missing, and the cut must have no Tear. Without a call to Begin, Finish
 // returns only the offsets that have moved past duplicates.
 func (c *Collector) Finish() (batches []storageapi.Batch, applied map[storageapi.Partition]storageapi.AppliedOffset) {
-	changes := map[*feed][]*rkcyv1.Change{}
-	type placed struct {
-		place
-		change *rkcyv1.Change
-	}
-	entries := make([]placed, 0, len(c.selections)+len(c.pending))
 	for _, e := range c.pending {
-		entries = append(entries, placed{e.place, e.change})
+		e.feed.put(e.number, e.change)
 	}
 	for i := range c.selections {
 		s := &c.selections[i]
@@ -431,14 +443,10 @@ func (c *Collector) Finish() (batches []storageapi.Batch, applied map[storageapi
 		}
 		last := s.last.decode()
 		last.Origin = logrecord.CombinedOrigin(s.origin, s.interrupted)
-		entries = append(entries, placed{s.last.place, last})
+		s.last.feed.put(s.last.number, last)
 		for _, e := range slices.DeleteFunc(s.repeated, c.hasApplied) {
-			entries = append(entries, placed{e.place, e.decode()})
+			e.feed.put(e.number, e.decode())
 		}
-	}
-	slices.SortFunc(entries, func(a, b placed) int { return cmp.Compare(a.number, b.number) })
-	for _, e := range entries {
-		changes[e.feed] = append(changes[e.feed], e.change)
 	}
 	applied = map[storageapi.Partition]storageapi.AppliedOffset{}
 	c.cutBytes = 0
@@ -446,10 +454,9 @@ func (c *Collector) Finish() (batches []storageapi.Batch, applied map[storageapi
 	var incomplete *feed
 	for _, f := range c.sorted {
 		c.dropSuperseded(f)
-		if all := append(changes[f], f.blocks...); len(all) > 0 { // changes[f] is not used again
+		if all := f.takeChanges(); len(all) > 0 {
 			batches = append(batches, storageapi.Batch{Partition: f.partition, Changes: all})
 		}
-		f.blocks = nil
 		if incomplete != nil && incomplete.partition.Concern != f.partition.Concern {
 			incomplete = nil
 		}

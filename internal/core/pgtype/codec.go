@@ -6,27 +6,34 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // Codec converts between messages of one type and rows that hold selected fields. It is safe for
 // concurrent use.
 type Codec struct {
 	newMessage func() proto.Message
+	empty      proto.Message
 	desc       protoreflect.MessageDescriptor
-	fields     []codecField
-	columns    int
+	// fields is in the order of the columns.
+	fields   []*codecField
+	byNumber byNumber[codecField]
+	// unset is the row of an empty message.
+	unset []rkcyimpl.Value
 }
 
 // codecField has what a Codec needs to know about a field, so that it need not ask the descriptor for every row.
 type codecField struct {
-	fd protoreflect.FieldDescriptor
+	fd   protoreflect.FieldDescriptor
+	kind protoreflect.Kind
 	// described is non-nil if the field's columns are transferred as text.
 	described *described
-	// width is the number of the field's columns.
-	width            int
-	nullable, isJSON bool
-	// planned has a non-nil fd if the field's JSON can be written without protojson.
-	planned plannedField
+	// The field has width columns, beginning with the one whose index is first.
+	first, width int
+	isJSON       bool
+	// json is nil unless the field's JSON can be written without protojson.
+	json *jsonField
 	// doubtful is true if the field's JSON may not round-trip, and so must be verified by decoding it.
 	doubtful bool
 }
@@ -35,7 +42,9 @@ type codecField struct {
 // if a field has invalid column options or does not exist, which means that the calling code was
 // generated from a different version of the message.
 func NewCodec(newMessage func() proto.Message, numbers ...protowire.Number) *Codec {
-	c := &Codec{newMessage: newMessage, desc: newMessage().ProtoReflect().Descriptor()}
+	empty := newMessage()
+	c := &Codec{newMessage: newMessage, empty: empty, desc: empty.ProtoReflect().Descriptor()}
+	known := map[protoreflect.FullName]*byNumber[jsonField]{}
 	for _, n := range numbers {
 		fd := c.desc.Fields().ByNumber(n)
 		if fd == nil {
@@ -45,78 +54,33 @@ func NewCodec(newMessage func() proto.Message, numbers ...protowire.Number) *Cod
 		if err != nil {
 			panic(fmt.Sprintf("column: field %s: %v", fd.FullName(), err))
 		}
-		f := codecField{fd: fd, width: 1, nullable: Nullable(fd), isJSON: Type(fd) == JSONB}
-		if d != nil && d.forms != nil {
-			f.described, f.width, f.isJSON = d, len(d.columns), false
+		f := &codecField{fd: fd, kind: fd.Kind(), first: len(c.unset), width: 1}
+		switch {
+		case d != nil && d.forms != nil:
+			f.described, f.width = d, len(d.columns)
+		case Type(fd) != JSONB:
+		case needsProtojson(fd):
+			f.isJSON, f.doubtful = true, doubtfulField(fd)
+		default:
+			f.isJSON, f.json = true, newJSONField(fd, known)
 		}
-		c.fields, c.columns = append(c.fields, f), c.columns+f.width
+		c.fields = append(c.fields, f)
+		c.byNumber.add(n, f)
+		for range f.width {
+			c.unset = append(c.unset, f.unset())
+		}
 	}
-	c.plan()
 	return c
 }
 
-func (c *Codec) plan() {
-	known := plans{}
-	for i := range c.fields {
-		if f := &c.fields[i]; f.isJSON {
-			f.doubtful = doubtfulField(f.fd)
-			if planned, ok := known.field(f.fd); ok {
-				f.planned = planned
-			}
-		}
-	}
-	// A plan for a recursive type may have been accepted above on an assumption that turns out to be wrong.
-	known.propagate()
-	for i := range c.fields {
-		if f := &c.fields[i]; f.planned.message != nil && !f.planned.message.plain {
-			f.planned = plannedField{}
-		}
-	}
-}
-
-// Encode returns one value per column: string, bool, int32, int64, float32, float64, []byte (for
-// bytea and for the JSON text of jsonb), or nil for NULL. Byte slices may alias m. If PostgreSQL
-// cannot store a value, such as text that contains a NUL character or invalid UTF-8, the error
-// names the field.
-func (c *Codec) Encode(m proto.Message) ([]any, error) {
-	r := m.ProtoReflect()
-	if r.Descriptor() != c.desc {
-		return nil, fmt.Errorf("column: got message type %s, want %s", r.Descriptor().FullName(), c.desc.FullName())
-	}
-	row := make([]any, 0, c.columns)
-	for i := range c.fields {
-		f := &c.fields[i]
-		var value any
-		var err error
-		switch {
-		case f.nullable && !r.Has(f.fd):
-			// The unused capacity holds nils, which stand for NULL.
-			row = row[:len(row)+f.width]
-		case f.described != nil:
-			row, err = f.described.appendValues(row, r.Get(f.fd))
-		case f.isJSON:
-			value, err = encodeJSON(r, f.fd, &f.planned, f.doubtful)
-			row = append(row, value)
-		default:
-			value, err = encodeScalar(f.fd, r.Get(f.fd))
-			row = append(row, value)
-		}
-		if err != nil {
-			return nil, fmt.Errorf("column %s of %s: %w", f.fd.Name(), c.desc.FullName(), err)
-		}
-	}
-	return row, nil
-}
-
-// Decode is the inverse of Encode. If a value does not fit its field, the error names the column.
+// Decode is the inverse of Encode, followed by rkcyimpl.Row.Any. If a value does not fit its field, the error names the column.
 func (c *Codec) Decode(row []any) (proto.Message, error) {
-	if len(row) != c.columns {
-		return nil, fmt.Errorf("column: got %d values for the %d columns of %s", len(row), c.columns, c.desc.FullName())
+	if len(row) != len(c.unset) {
+		return nil, fmt.Errorf("column: got %d values for the %d columns of %s", len(row), len(c.unset), c.desc.FullName())
 	}
 	m := c.newMessage()
 	r := m.ProtoReflect()
-	for i := range c.fields {
-		f := &c.fields[i]
+	for _, f := range c.fields {
 		values := row[:f.width]
 		row = row[len(values):]
 		if values[0] == nil {

@@ -25,6 +25,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/awkward"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/kinds"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/nested"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -36,11 +37,22 @@ func codecOf(newMessage func() proto.Message) *pgtype.Codec {
 	return pgtype.NewCodec(newMessage, numbersOf(newMessage())...)
 }
 
+// encode returns the row of a message.
+func encode(codec *pgtype.Codec, m proto.Message) ([]any, error) {
+	raw, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
+	if err != nil {
+		return nil, err
+	}
+	var row rkcyimpl.Row
+	err = codec.Encode(&row, raw)
+	return row.Any(), err
+}
+
 // roundTrip encodes and decodes a message and checks the invariants of its row.
 func roundTrip(t *testing.T, newMessage func() proto.Message, m proto.Message) []any {
 	t.Helper()
 	codec := codecOf(newMessage)
-	row, err := codec.Encode(m)
+	row, err := encode(codec, m)
 	if err != nil {
 		t.Fatalf("Encode: %v\n%v", err, m)
 	}
@@ -172,10 +184,9 @@ func TestEncodeRejectsUnstorableText(t *testing.T) {
 	codec := codecOf(everything)
 	for want, m := range map[string]*kinds.Everything{
 		"column a_string of golden.kinds.Everything: the text contains a NUL character": {AString: "a\x00b"},
-		"column maybe_string of golden.kinds.Everything: the text is not valid UTF-8":   {MaybeString: proto.String("\xff")},
 		"column id of golden.kinds.Everything: the text contains a NUL character":       {Id: "\x00"},
 	} {
-		if _, err := codec.Encode(m); err == nil || err.Error() != want {
+		if _, err := encode(codec, m); err == nil || err.Error() != want {
 			t.Errorf("error %v, want %s", err, want)
 		}
 	}
@@ -249,7 +260,7 @@ func TestJSONText(t *testing.T) {
 		`null`:                               {&nested.Tree{Value: structpb.NewNullValue()}, 15},
 	} {
 		newMessage := func() proto.Message { return c.m.ProtoReflect().New().Interface() }
-		row, err := pgtype.NewCodec(newMessage, c.number).Encode(c.m)
+		row, err := encode(pgtype.NewCodec(newMessage, c.number), c.m)
 		if err != nil || string(row[0].([]byte)) != want {
 			t.Errorf("%s, %v; want %s", row, err, want)
 		}
@@ -304,13 +315,6 @@ func TestDecodeRejectsInvalidValues(t *testing.T) {
 	}
 }
 
-func TestEncodeRejectsWrongMessageType(t *testing.T) {
-	_, err := codecOf(tree).Encode(&kinds.Everything{})
-	if want := "column: got message type golden.kinds.Everything, want golden.nested.Tree"; err == nil || err.Error() != want {
-		t.Errorf("error %v\nwant %s", err, want)
-	}
-}
-
 func TestNewCodecPanicsOnMissingField(t *testing.T) {
 	defer func() {
 		if got := fmt.Sprint(recover()); got != "column: message golden.nested.Tree has no field with number 99" {
@@ -323,7 +327,7 @@ func TestNewCodecPanicsOnMissingField(t *testing.T) {
 // Only the fields passed to NewCodec are converted.
 func TestSomeColumns(t *testing.T) {
 	codec := pgtype.NewCodec(everything, 15, 1)
-	row, err := codec.Encode(&kinds.Everything{Id: "i", AString: "s", ABool: true})
+	row, err := encode(codec, &kinds.Everything{Id: "i", AString: "s", ABool: true})
 	if err != nil || !reflect.DeepEqual(row, []any{"s", "i"}) {
 		t.Fatalf("%v, %v", row, err)
 	}
@@ -363,7 +367,7 @@ func FuzzDecode(f *testing.F) {
 					if err != nil {
 						continue
 					}
-					row, err := codec.Encode(m)
+					row, err := encode(codec, m)
 					if err != nil {
 						if s, ok := value.(string); ok && (strings.Contains(s, "\x00") || strings.ToValidUTF8(s, "") != s) {
 							continue // PostgreSQL cannot return this text
@@ -383,7 +387,7 @@ func FuzzDecode(f *testing.F) {
 							break
 						}
 						m = again
-						if row, err = codec.Encode(m); err != nil {
+						if row, err = encode(codec, m); err != nil {
 							t.Fatalf("field %s: %v is not stored again: %v", fields.Get(i).Name(), m, err)
 						}
 					}
@@ -421,7 +425,7 @@ func TestUnsetKeyIsNullInEveryColumn(t *testing.T) {
 	codec := codecOf(func() proto.Message { return dynamicpb.NewMessage(desc) })
 	m := dynamicpb.NewMessage(desc)
 	m.Set(desc.Fields().ByName("note"), protoreflect.ValueOfString("fragile"))
-	row, err := codec.Encode(m)
+	row, err := encode(codec, m)
 	if want := []any{nil, nil, "fragile"}; err != nil || !slices.Equal(row, want) {
 		t.Fatalf("Encode = %v, %v; want %v", row, err, want)
 	}

@@ -1,21 +1,17 @@
 package pgtype
 
-import "slices"
-
-// WithoutPlans returns a codec that uses protojson for all JSON.
+// WithoutPlans makes the codec use protojson for all JSON.
 func (c *Codec) WithoutPlans() *Codec {
-	bare := *c
-	bare.fields = slices.Clone(c.fields)
-	for i := range bare.fields {
-		bare.fields[i].planned = plannedField{}
+	for _, f := range c.fields {
+		f.json = nil
 	}
-	return &bare
+	return c
 }
 
 // Planned returns the names of the fields that are encoded without protojson.
 func (c *Codec) Planned() (names []string) {
 	for _, f := range c.fields {
-		if f.planned.fd != nil {
+		if f.json != nil {
 			names = append(names, string(f.fd.Name()))
 		}
 	}

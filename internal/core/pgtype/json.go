@@ -25,18 +25,9 @@ const (
 // encodeJSON returns the JSON text of a message, list or map field. It falls back to the wire
 // format if the value has no storable JSON form. If the field is doubtful (see doubtfulField), it
 // also falls back if the text does not decode to the same value.
-func encodeJSON(r protoreflect.Message, fd protoreflect.FieldDescriptor, f *plannedField, doubtful bool) ([]byte, error) {
-	if !r.Has(fd) { // an empty list or map
-		if fd.IsMap() {
-			return []byte("{}"), nil
-		}
-		return []byte("[]"), nil
-	}
-	// The field has a plan, which is the fast path.
-	if f.fd != nil {
-		if text, ok := f.appendField(make([]byte, 0, 64), r.Get(fd), 0); ok && storable(text) {
-			return text, nil
-		}
+func encodeJSON(r protoreflect.Message, fd protoreflect.FieldDescriptor, doubtful bool) ([]byte, error) {
+	if !r.Has(fd) {
+		return emptyJSON(fd), nil
 	}
 	// Copy the field into an otherwise empty message, so that the standard marshalers can encode
 	// lists and maps.
@@ -54,6 +45,14 @@ func encodeJSON(r protoreflect.Message, fd protoreflect.FieldDescriptor, f *plan
 		return text, nil
 	}
 	return json.Marshal(map[string][]byte{wireKey: wire})
+}
+
+// emptyJSON returns the JSON text of an empty list or map.
+func emptyJSON(fd protoreflect.FieldDescriptor) []byte {
+	if fd.IsMap() {
+		return []byte("{}")
+	}
+	return []byte("[]")
 }
 
 // jsonOf returns the JSON of a message's only populated field, or nil if the field has no storable

@@ -1,7 +1,6 @@
 package pgtype
 
 import (
-	"bytes"
 	"fmt"
 	"reflect"
 	"slices"
@@ -83,12 +82,7 @@ func (o *Operand) isOpaque(m protoreflect.Message) bool {
 		}
 		return f.opaque[o.In]
 	}
-	row, err := o.json.Encode(m.Interface())
-	if err != nil {
-		return true
-	}
-	text, _ := row[0].([]byte)
-	return bytes.HasPrefix(text, []byte(`{"`+wireKey+`"`))
+	return o.json.isWireForm(m)
 }
 
 // read returns the field's value, which is invalid if SQL has NULL.

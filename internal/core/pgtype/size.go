@@ -247,7 +247,7 @@ func (c storedColumn) textFunc() func(protoreflect.Message) string {
 	isJSON := Type(c.fd) == JSONB
 	return func(r protoreflect.Message) string {
 		if isJSON {
-			text, _ := encodeJSON(r, c.fd, &plannedField{}, true)
+			text, _ := encodeJSON(r, c.fd, true)
 			return string(text)
 		}
 		value, _ := c.value(r)

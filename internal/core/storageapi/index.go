@@ -16,8 +16,7 @@ import (
 // the indexed table is an existing one, of its table. In that case the table's name is rkcy_ followed by index.
 func UniqueMapping(index string, source *rkcyimpl.IndexSource) rkcyimpl.Mapping {
 	return indexMapping(index, source, rkcyimpl.Column{Name: "owner", Type: "text", NotNull: true},
-		func(value, owner string) *rkcyv1.UniqueEntry { return &rkcyv1.UniqueEntry{Value: value, Owner: owner} },
-		func(e *rkcyv1.UniqueEntry) (string, string) { return e.GetValue(), e.GetOwner() })
+		func(value, owner string) *rkcyv1.UniqueEntry { return &rkcyv1.UniqueEntry{Value: value, Owner: owner} })
 }
 
 // ListMapping returns the mapping of the index Concern of a secondary index. Each of its instances is a page of a
@@ -26,30 +25,24 @@ func ListMapping(index string, source *rkcyimpl.IndexSource) rkcyimpl.Mapping {
 	return indexMapping(index, source, rkcyimpl.Column{Name: "entries", Type: "bytea", NotNull: true},
 		func(value string, entries []byte) *rkcyv1.IndexPage {
 			return &rkcyv1.IndexPage{Value: value, Entries: entries}
-		},
-		func(l *rkcyv1.IndexPage) (string, []byte) { return l.GetValue(), l.GetEntries() })
+		})
 }
 
-// indexMapping returns a mapping to the key column "value" and one other column, which holds a T.
+// indexMapping returns a mapping to the key column "value" and one other column, which holds a T. They store
+// the fields 1 and 2 of M.
 func indexMapping[M proto.Message, T any](
-	index string, source *rkcyimpl.IndexSource, other rkcyimpl.Column, join func(string, T) M, split func(M) (string, T),
+	index string, source *rkcyimpl.IndexSource, other rkcyimpl.Column, join func(string, T) M,
 ) rkcyimpl.Mapping {
 	var zero T
+	empty := func() proto.Message { return join("", zero) }
 	table := pgtype.IndexTable(index, source != nil && source.Of.Existing)
 	return rkcyimpl.Mapping{
 		Index:   source,
 		Concern: index,
 		Table:   table,
 		Columns: []rkcyimpl.Column{{Name: "value", Type: "text", Key: true}, other},
-		New:     func() proto.Message { return join("", zero) },
-		Encode: func(m proto.Message) ([]any, error) {
-			instance, ok := m.(M)
-			if !ok {
-				return nil, fmt.Errorf("index %s cannot store a %T; its instances must have the type %T", index, m, instance)
-			}
-			value, rest := split(instance)
-			return []any{value, rest}, nil
-		},
+		New:     empty,
+		Encode:  pgtype.NewCodec(empty, 1, 2).Encode,
 		Decode: func(row []any) (proto.Message, error) {
 			value, ok := row[0].(string)
 			if !ok {

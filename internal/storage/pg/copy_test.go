@@ -232,22 +232,30 @@ func TestArraysCarryCheckedValues(t *testing.T) {
 		pgtype.Bigint: "<nil> int32 int64", pgtype.Real: "<nil> float32", pgtype.Double: "<nil> float64",
 	} {
 		columns := []rkcyimpl.Column{{Type: typ}}
+		table := pgtable.New(rkcyimpl.Mapping{Columns: append(columns, rkcyimpl.Column{Type: pgtype.Text, Key: true})})
 		var accepted []string
-		var rows []pgwrite.Row
-		for _, v := range []any{nil, "-1", []byte("-1"), true, int32(-1), int64(-1), float32(-1), float64(-1), -1} {
-			if pgtable.CheckTypes(columns, []any{v}) == nil {
-				accepted, rows = append(accepted, fmt.Sprintf("%T", v)), append(rows, pgwrite.Row{Values: []any{v}})
+		rows := pgwrite.NewRows(table, 0)
+		for _, v := range []rkcyimpl.Value{
+			{}, {Kind: rkcyimpl.KindText, Bytes: []byte("-1")}, {Kind: rkcyimpl.KindBytes, Bytes: []byte("-1")},
+			{Kind: rkcyimpl.KindBool, Bits: 1}, {Kind: rkcyimpl.KindInt32, Bits: math.MaxUint64},
+			{Kind: rkcyimpl.KindInt64, Bits: math.MaxUint64}, {Kind: rkcyimpl.KindFloat32, Bits: uint64(math.Float32bits(-1))},
+			{Kind: rkcyimpl.KindFloat64, Bits: math.Float64bits(-1)},
+		} {
+			if values := []rkcyimpl.Value{v}; table.CheckTypes(values) == nil {
+				accepted = append(accepted, fmt.Sprintf("%T", v.Any()))
+				rows.Add(pgwrite.BatchChange{}, values)
 			}
 		}
 		if got := strings.Join(accepted, " "); got != want {
 			t.Errorf("%s accepts %s, want %s", typ, got, want)
 		}
 		element := cmp.Or(map[string]string{pgtype.Bytea: `,"\\x2d31"`, pgtype.Boolean: ",t"}[typ], ",-1")
-		for n, want := range map[int]string{0: "{}", len(rows): "{NULL" + strings.Repeat(element, len(rows)-1) + "}"} {
+		for rows, want := range map[*pgwrite.Rows]string{
+			pgwrite.NewRows(table, 0): "{}", rows: "{NULL" + strings.Repeat(element, len(accepted)-1) + "}",
+		} {
 			var got string
 			sql := fmt.Sprintf("SELECT $1::%s::text", pgtable.TransferOf(columns[0]))
-			if err := target.pool.QueryRow(t.Context(), sql,
-				pgwrite.ColumnArrays(columns, rows[:n])...).Scan(&got); err != nil || got != want {
+			if err := target.pool.QueryRow(t.Context(), sql, rows.Array(0)).Scan(&got); err != nil || got != want {
 				t.Errorf("%s: the server has read %s (%v), want %s", typ, got, err, want)
 			}
 		}

@@ -10,15 +10,12 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5"
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 // Draft returns a migration that adds the tables and columns that the mappings need and the database
@@ -44,7 +41,7 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 	for _, m := range t.cfg.Mappings {
 		var empty []any // column values of an empty instance; nil for imported tables
 		if !m.Existing {
-			if empty, err = m.Encode(emptyInstance(m)); err != nil {
+			if empty, err = emptyRow(m); err != nil {
 				return "", fmt.Errorf("postgres: mapping of %s: %w", m.Concern, err)
 			}
 			empty = append(empty, int64(1), now{}) // the platform's columns; versions start at 1
@@ -153,16 +150,11 @@ func abandonedColumns(w pgtable.WantedTable, have []found) (names []string) {
 	return names
 }
 
-// emptyInstance returns an instance in which every column is empty. A composite key still needs its separators.
-func emptyInstance(m rkcyimpl.Mapping) proto.Message {
-	instance := m.New().ProtoReflect()
-	fields := instance.Descriptor().Fields()
-	for i := range fields.Len() {
-		if parts := len(pgtype.Described(fields.Get(i))); parts > 1 {
-			instance.Set(fields.Get(i), protoreflect.ValueOfString(txn.JoinKey(make([]string, parts)...)))
-		}
-	}
-	return instance.Interface()
+// emptyRow returns the column values of an instance whose fields are unset.
+func emptyRow(m rkcyimpl.Mapping) ([]any, error) {
+	var row rkcyimpl.Row
+	err := m.Encode(&row, nil)
+	return row.Any(), err
 }
 
 // readOrphanTables lists the tables that have the platform's version column, except for its own and those of indexes.

@@ -127,7 +127,7 @@ func isFilled(ctx context.Context, conn *pgx.Conn, m rkcyimpl.Mapping, column in
 		if m.Existing || c.Key || c.Text || !fits(c.Type, typ) {
 			return false, nil
 		}
-		empty, err := m.Encode(emptyInstance(m))
+		empty, err := emptyRow(m)
 		if err != nil {
 			return false, err
 		}

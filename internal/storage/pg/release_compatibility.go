@@ -182,19 +182,19 @@ func (r *releases) filledColumns(ctx context.Context, m rkcyimpl.Mapping, e *pgt
 			continue
 		}
 		c := e.Columns[f.At[0]]
-		unset, err := f.Codec.Encode(f.Empty())
-		if err != nil {
+		var empty rkcyimpl.Row
+		if err := f.Codec.Encode(&empty, nil); err != nil {
 			return nil, err
 		}
 		if !slices.Contains(have, c.Name) { // the migration has not run yet
 			continue
 		}
 		condition := pgtable.Quote(c.Name) + " IS NOT NULL"
-		if unset[0] != nil { // a field without presence is stored as its zero value
-			condition = pgtable.ReadAs(c, pgtable.Quote(c.Name)) + " <> " + literal(c.Type, unset[0])
+		if unset := empty.Values[0].Any(); unset != nil { // a field without presence is stored as its zero value
+			condition = pgtable.ReadAs(c, pgtable.Quote(c.Name)) + " <> " + literal(c.Type, unset)
 		}
 		var filled bool
-		err = r.db.QueryRow(ctx, "SELECT EXISTS (SELECT FROM "+pgtable.NameOf(m)+" WHERE "+condition+")").Scan(&filled)
+		err := r.db.QueryRow(ctx, "SELECT EXISTS (SELECT FROM "+pgtable.NameOf(m)+" WHERE "+condition+")").Scan(&filled)
 		if err != nil {
 			return nil, err
 		}

@@ -361,8 +361,6 @@ func withOptions(t *testing.T, m rkcyimpl.Mapping, add func(*descriptorpb.Descri
 	if err != nil {
 		t.Fatal(err)
 	}
-	encode, empty := m.Encode, m.New()
-	m.Encode = func(proto.Message) ([]any, error) { return encode(empty) } // only a draft needs it, for the defaults
 	m.New = func() proto.Message { return dynamicpb.NewMessage(built.Messages().Get(0)) }
 	return m
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgwrite"
@@ -18,7 +18,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Verification is the result of Verify.
@@ -104,21 +103,18 @@ func verify(ctx context.Context, tx pgx.Tx, m rkcyimpl.Mapping, fit func(time.Ti
 			break
 		}
 		out.Rows += len(all)
-		var again []pgwrite.Row
+		again := pgwrite.NewRows(table, len(all))
+		var row rkcyimpl.Row
 		for _, values := range all {
-			encoded, err := through(m, fit, values)
+			err := through(m, fit, values, &row)
 			if err == nil {
-				err = pgtable.CheckTypes(m.Columns, encoded)
+				err = table.CheckTypes(row.Values)
 			}
 			if err != nil {
 				out.fault(m.KeyOf(values), err)
 				continue
 			}
-			again = append(again, pgwrite.Row{
-				Change: pgwrite.BatchChange{Partition: storageapi.Partition{Concern: m.Concern},
-					Change: &rkcyv1.Change{Key: m.KeyOf(values)}},
-				Values: encoded,
-			})
+			again.Add(pgwrite.BatchChange{}, row.Values)
 		}
 		work := &pgx.Batch{}
 		pgwrite.QueueUpsert(table, work, again)
@@ -150,18 +146,22 @@ func qualified(m rkcyimpl.Mapping, table string) []string {
 	return out
 }
 
-// through decodes a row, applies fit, and encodes it again.
-func through(m rkcyimpl.Mapping, fit func(time.Time, proto.Message) error, values []any) ([]any, error) {
+// through decodes values, applies fit, and encodes the result into row.
+func through(m rkcyimpl.Mapping, fit func(time.Time, proto.Message) error, values []any, row *rkcyimpl.Row) error {
 	instance, err := m.Decode(values)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	key := m.KeyOf(values)
 	if err := txnlimit.CheckKey(key); err != nil {
-		return nil, err
+		return err
 	}
 	if err := fit(time.UnixMilli(0), instance); err != nil {
-		return nil, err
+		return err
 	}
-	return m.Row(key, instance)
+	raw, err := codec.Marshal(instance)
+	if err != nil {
+		return err
+	}
+	return m.EncodeRow(row, key, raw)
 }

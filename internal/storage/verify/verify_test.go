@@ -21,10 +21,10 @@ func TestMatcherComparesOnlyWhatThePlatformStores(t *testing.T) {
 	k := storagetest.NewKind()
 	plain, lossy := k.Mapping("plain", "plain"), k.Mapping("lossy", "lossy")
 	big := slices.IndexFunc(plain.Columns, func(c rkcyimpl.Column) bool { return c.Name == "big" })
-	lossy.Encode = func(m proto.Message) ([]any, error) {
-		values, err := plain.Encode(m)
-		values[big] = int64(0)
-		return values, err
+	lossy.Encode = func(row *rkcyimpl.Row, instance []byte) error {
+		err := plain.Encode(row, instance)
+		row.Values[big].Bits = 0
+		return err
 	}
 	matches := Matcher([]rkcyimpl.Mapping{plain, lossy})
 	thing := func(version uint64, user string, big int64) *rkcyv1.Instance {

@@ -340,7 +340,7 @@ func TestConstructorPanicsOnInvalidHandler(t *testing.T) {
 
 func TestMappingRoundTrip(t *testing.T) {
 	m := plain.WalletMapping()
-	row, err := m.Encode(&plain.Wallet{WalletId: "w1", Owner: "ann", Cents: 5, Note: "not stored"})
+	row, err := m.Row("w1", &plain.Wallet{WalletId: "w1", Owner: "ann", Cents: 5, Note: "not stored"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -38,7 +38,7 @@ CREATE TABLE visit (id int PRIMARY KEY,
 		if err := concerns[0].Fit(at, instance); err != nil {
 			t.Fatal(err)
 		}
-		got, err := m.Encode(instance)
+		got, err := m.Row("1", instance)
 		day := "2026-" + month + "-01T"
 		if want := []any{
 			"1", day + hour + ":00:00", day + hour + ":00:00", day + "12:00:00", day + "21:00:00", day + "12:00:00Z",

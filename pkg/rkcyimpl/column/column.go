@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // PostgreSQL column types, for rkcyimpl.Column.Type.
@@ -35,13 +36,12 @@ func NewCodec(newMessage func() proto.Message, numbers ...protowire.Number) *Cod
 	return &Codec{pgtype.NewCodec(newMessage, numbers...)}
 }
 
-// Encode returns one value per column: string, bool, int32, int64, float32, float64, []byte (for
-// bytea and for the JSON text of jsonb), or nil for NULL. Byte slices may alias m. If PostgreSQL
-// cannot store a value, such as text that contains a NUL character or invalid UTF-8, the error
-// names the field.
-func (c *Codec) Encode(m proto.Message) ([]any, error) { return c.codec.Encode(m) }
+// Encode appends one value per column of an encoded message to row. If PostgreSQL cannot store a value, such as text
+// that contains a NUL character, the error names the field.
+func (c *Codec) Encode(row *rkcyimpl.Row, message []byte) error { return c.codec.Encode(row, message) }
 
-// Decode is the inverse of Encode. If a value does not fit its field, the error names the column.
+// Decode is the inverse of Encode, followed by rkcyimpl.Row.Any. If a value does not fit its field, the error names the
+// column.
 func (c *Codec) Decode(row []any) (proto.Message, error) { return c.codec.Decode(row) }
 
 // Fit returns a function that normalizes an instance in place, so that it equals the instance that

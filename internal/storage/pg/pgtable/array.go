@@ -22,7 +22,7 @@ const (
 	AsText   transfer = "text[]"
 	asBool   transfer = "boolean[]"
 	asInt4   transfer = "integer[]"
-	AsInt8   transfer = "bigint[]"
+	asInt8   transfer = "bigint[]"
 	asFloat4 transfer = "real[]"
 	asFloat8 transfer = "double precision[]"
 	asBytea  transfer = "bytea[]"
@@ -43,7 +43,7 @@ func TransferOf(c rkcyimpl.Column) transfer {
 	case pgtype.Smallint, pgtype.Integer:
 		return asInt4
 	case pgtype.Bigint:
-		return AsInt8
+		return asInt8
 	case pgtype.Real:
 		return asFloat4
 	case pgtype.Double:
@@ -54,42 +54,62 @@ func TransferOf(c rkcyimpl.Column) transfer {
 	return ""
 }
 
-// CheckTypes returns an error if a value that a mapping has returned does not suit its column. The encoders of arrays
+// CheckTypes returns an error if a value that the mapping has returned does not suit its column. The encoders of arrays
 // and of COPY rely on that check.
-func CheckTypes(columns []rkcyimpl.Column, values []any) error {
-	for i, value := range values {
-		as, fits := TransferOf(columns[i]), false
-		switch value.(type) {
-		case nil:
+func (t *Table) CheckTypes(values []rkcyimpl.Value) error {
+	for i, v := range values {
+		as, fits := t.transfers[i], false
+		switch v.Kind {
+		case rkcyimpl.KindNull:
 			fits = true
-		case string:
+		case rkcyimpl.KindText:
 			fits = as == AsText
-		case []byte:
+		case rkcyimpl.KindBytes:
 			fits = as == AsText || as == asBytea
-		case bool:
+		case rkcyimpl.KindBool:
 			fits = as == asBool
-		case int32:
-			fits = as == asInt4 || as == AsInt8
-		case int64:
-			fits = as == AsInt8
-		case float32:
+		case rkcyimpl.KindInt32:
+			fits = as == asInt4 || as == asInt8
+		case rkcyimpl.KindInt64:
+			fits = as == asInt8
+		case rkcyimpl.KindFloat32:
 			fits = as == asFloat4
-		case float64:
+		case rkcyimpl.KindFloat64:
 			fits = as == asFloat8
 		}
 		if !fits {
-			return fmt.Errorf("the mapping returned an unexpected %T for column number %d", value, i+1)
+			return fmt.Errorf("the mapping returned an unexpected %T for column number %d", v.Any(), i+1)
 		}
 	}
 	return nil
+}
+
+// AppendElement appends a value to the elements of the array for the column with the given index.
+func (t *Table) AppendElement(b []byte, column int, v rkcyimpl.Value) []byte {
+	switch v.Kind {
+	case rkcyimpl.KindNull:
+		return binary.BigEndian.AppendUint32(b, nullSize)
+	case rkcyimpl.KindText, rkcyimpl.KindBytes:
+		return appendSized(b, v.Bytes)
+	case rkcyimpl.KindBool:
+		return append(b, 0, 0, 0, 1, byte(v.Bits))
+	case rkcyimpl.KindInt32, rkcyimpl.KindFloat32:
+		if t.transfers[column] != asInt8 {
+			return binary.BigEndian.AppendUint32(append(b, 0, 0, 0, 4), uint32(v.Bits))
+		}
+		fallthrough
+	default:
+		return append8(b, v.Bits)
+	}
 }
 
 // Array is a parameter that is written in PostgreSQL's binary format straight into the driver's buffer, when its
 // statement is sent. Its source must not change until then.
 type Array struct {
 	Length int
-	// Element appends the ith element, preceded by its size.
-	Element func(b []byte, i int) []byte
+	// Elements holds the elements, each preceded by its size. Or else Element appends the ith one in that form.
+	Elements []byte
+	Element  func(b []byte, i int) []byte
 	// Reserve is the expected size of this parameter and the following ones. Without it, the buffer would be
 	// reallocated dozens of times for each statement.
 	Reserve int
@@ -97,13 +117,13 @@ type Array struct {
 
 const (
 	ArrayHeaderBytes = 20
-	// NullSize is the size of an element that is NULL: -1.
-	NullSize = math.MaxUint32
+	// nullSize is the size of an element that is NULL: -1.
+	nullSize = math.MaxUint32
 )
 
 // TextArray returns an array of type text[].
 func TextArray(texts []string) *Array {
-	a := &Array{Length: len(texts), Element: func(b []byte, i int) []byte { return AppendSized(b, texts[i]) }, Reserve: ArrayHeaderBytes}
+	a := &Array{Length: len(texts), Element: func(b []byte, i int) []byte { return appendSized(b, texts[i]) }, Reserve: ArrayHeaderBytes}
 	for _, s := range texts {
 		a.Reserve += 4 + len(s)
 	}
@@ -113,24 +133,18 @@ func TextArray(texts []string) *Array {
 // Int8Array returns an array of type bigint[] or timestamptz[].
 func Int8Array(length int, at func(i int) int64) *Array {
 	return &Array{
-		Length: length, Element: func(b []byte, i int) []byte { return AppendInt8(b, at(i)) },
+		Length: length, Element: func(b []byte, i int) []byte { return append8(b, uint64(at(i))) },
 		Reserve: ArrayHeaderBytes + 12*length,
 	}
 }
 
-func AppendSized[T string | []byte](b []byte, v T) []byte {
+func appendSized[T string | []byte](b []byte, v T) []byte {
 	return append(binary.BigEndian.AppendUint32(b, uint32(len(v))), v...)
 }
 
-func Append4(b []byte, v uint32) []byte {
-	return binary.BigEndian.AppendUint32(append(b, 0, 0, 0, 4), v)
-}
-
-func Append8(b []byte, v uint64) []byte {
+func append8(b []byte, v uint64) []byte {
 	return binary.BigEndian.AppendUint64(append(b, 0, 0, 0, 8), v)
 }
-
-func AppendInt8(b []byte, v int64) []byte { return Append8(b, uint64(v)) }
 
 // arrayCodec extends the driver's codec of an array type to values of type *array.
 type arrayCodec struct{ *pgxtype.ArrayCodec }
@@ -164,6 +178,9 @@ func (c arrayCodec) Encode(value any, b []byte) ([]byte, error) {
 	// the length and lower bound of the dimension.
 	for _, n := range [...]uint32{1, 1, c.ElementType.OID, uint32(a.Length), 1} {
 		b = binary.BigEndian.AppendUint32(b, n)
+	}
+	if a.Element == nil {
+		return append(b, a.Elements...), nil
 	}
 	for i := range a.Length {
 		b = a.Element(b, i)

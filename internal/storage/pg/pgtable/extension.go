@@ -41,7 +41,7 @@ func EmptyMapping(m *Model) rkcyimpl.Mapping {
 	empty := rkcyimpl.Mapping{
 		Concern: m.Concern, Schema: m.Schema, Table: m.Table, Existing: m.Existing, InsertOnly: m.InsertOnly,
 		New:    func() proto.Message { return &emptypb.Empty{} },
-		Encode: func(proto.Message) ([]any, error) { return nil, nil },
+		Encode: func(*rkcyimpl.Row, []byte) error { return nil },
 		Decode: func([]any) (proto.Message, error) { return &emptypb.Empty{}, nil },
 	}
 	if m.IsIndex { // only a program that defines the index can backfill it
@@ -190,30 +190,30 @@ func (e *Extension) UnknownField(m proto.Message, raw []byte) (protoreflect.Mess
 	return txnlimit.UnknownField(own)
 }
 
-func (e *Extension) encode(m proto.Message) ([]any, error) {
-	values, err := e.own.Encode(m)
-	if err != nil {
-		return nil, err
+func (e *Extension) encode(row *rkcyimpl.Row, instance []byte) error {
+	first := len(row.Values)
+	if err := e.own.Encode(row, instance); err != nil {
+		return err
 	}
-	raw, err := codec.Marshal(m)
+	added, _, err := e.split(instance)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	added, _, err := e.split(raw)
-	if err != nil {
-		return nil, err
-	}
-	values = append(values, make([]any, len(e.Columns)-len(e.own.Columns))...)
+	row.Values = append(row.Values, make([]rkcyimpl.Value, len(e.Columns)-len(e.own.Columns))...)
 	for number, field := range added {
-		part, err := e.Fields[number].Codec.Encode(field)
+		raw, err := codec.Marshal(field)
 		if err != nil {
-			return nil, err
+			return err
+		}
+		var part rkcyimpl.Row
+		if err := e.Fields[number].Codec.Encode(&part, raw); err != nil {
+			return err
 		}
 		for i, at := range e.Fields[number].At {
-			values[at] = part[i]
+			row.Values[first+at] = part.Values[i]
 		}
 	}
-	return values, nil
+	return nil
 }
 
 func (e *Extension) decode(values []any) (proto.Message, error) {

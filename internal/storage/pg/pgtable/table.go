@@ -33,6 +33,8 @@ type Table struct {
 	// SelectKeys returns the key columns of the given rows. CopyRows inserts rows with COPY.
 	SelectKeys, CopyRows string
 
+	// transfers has the transfer of each column of the mapping.
+	transfers []transfer
 	// foreignKeys holds the result of referrers. Set.WriteOrder sets it.
 	foreignKeys atomic.Pointer[[]ForeignKey]
 	// Merged is true if the table is updated with MERGE; see findMerged. Set.WriteOrder sets it.
@@ -41,6 +43,9 @@ type Table struct {
 
 func New(m rkcyimpl.Mapping) *Table {
 	t := &Table{Mapping: m}
+	for _, c := range m.Columns {
+		t.transfers = append(t.transfers, TransferOf(c))
+	}
 	var selected, set, key, selectedKey []string
 	for _, c := range written(m) {
 		name := Quote(c.Name)

@@ -1,53 +1,57 @@
 package pgwrite
 
 import (
-	"encoding/binary"
-	"math"
-
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
-// columnArray returns the values in the column with index c of rows, whose types must have been checked.
-func columnArray(columns []rkcyimpl.Column, rows []Row, c int) *pgtable.Array {
-	wide := pgtable.TransferOf(columns[c]) == pgtable.AsInt8
-	return &pgtable.Array{Length: len(rows), Element: func(b []byte, i int) []byte {
-		switch v := rows[i].Values[c].(type) {
-		case string:
-			return pgtable.AppendSized(b, v)
-		case []byte:
-			return pgtable.AppendSized(b, v)
-		case bool:
-			if v {
-				return pgtable.AppendSized(b, "\x01")
-			}
-			return pgtable.AppendSized(b, "\x00")
-		case int32:
-			if wide {
-				return pgtable.AppendInt8(b, int64(v))
-			}
-			return pgtable.Append4(b, uint32(v))
-		case int64:
-			return pgtable.AppendInt8(b, v)
-		case float32:
-			return pgtable.Append4(b, math.Float32bits(v))
-		case float64:
-			return pgtable.Append8(b, math.Float64bits(v))
-		}
-		return binary.BigEndian.AppendUint32(b, pgtable.NullSize)
-	}}
+// maxGuessedBytes limits the memory that is reserved for a column because of its first value.
+const maxGuessedBytes = 64 << 10
+
+// Rows collects the rows of one statement, as one array per column. Their changes must have the same operation.
+type Rows struct {
+	table   *pgtable.Table
+	changes []BatchChange
+	// columns holds the elements of each array, and bytes their total size.
+	columns [][]byte
+	bytes   int
 }
 
-// ColumnArrays returns one array for each column of rows. The first reserves room for all, and for the platform's
-// columns.
-func ColumnArrays(columns []rkcyimpl.Column, rows []Row) []any {
-	args, reserve := make([]any, len(columns), len(columns)+2), pgtable.ArrayHeaderBytes*(len(columns)+2)
-	for i := range rows {
-		reserve += pgtable.SizeOf(rows[i].Values) + platformBytes
+// NewRows returns an empty collection that has room for about n rows.
+func NewRows(t *pgtable.Table, n int) *Rows {
+	return &Rows{table: t, changes: make([]BatchChange, 0, n), columns: make([][]byte, len(t.Mapping.Columns))}
+}
+
+// Add copies the values of a change, whose types must have been checked.
+func (r *Rows) Add(l BatchChange, values []rkcyimpl.Value) {
+	for i, v := range values {
+		column := r.columns[i]
+		if column == nil {
+			column = make([]byte, 0, min((12+len(v.Bytes))*cap(r.changes), maxGuessedBytes))
+		}
+		r.columns[i] = r.table.AppendElement(column, i, v)
+		r.bytes += len(r.columns[i]) - len(column)
 	}
-	for c := range columns {
-		a := columnArray(columns, rows, c)
-		args[c], a.Reserve, reserve = a, reserve, 0
+	r.changes = append(r.changes, l)
+}
+
+// Array returns the parameter for the column with the given index.
+func (r *Rows) Array(column int) *pgtable.Array {
+	return &pgtable.Array{Length: len(r.changes), Elements: r.columns[column]}
+}
+
+// args returns the parameters of Table.InsertRows and its variants. The first reserves room for all.
+func (r *Rows) args() []any {
+	args := make([]any, len(r.columns), len(r.columns)+2)
+	for i := range args {
+		args[i] = r.Array(i)
+	}
+	args[0].(*pgtable.Array).Reserve = pgtable.ArrayHeaderBytes*cap(args) + r.bytes + platformBytes*len(r.changes)
+	if !r.table.Mapping.Existing {
+		versions, times := platformValues(r.changes)
+		args = append(args, versions, times)
 	}
 	return args
 }
+
+func (r *Rows) keys() []string { return keysOf(r.changes, r.changes[0].op) }

@@ -2,6 +2,7 @@ package pgwrite
 
 import (
 	"encoding/hex"
+	"math"
 	"strconv"
 	"strings"
 	"time"
@@ -95,21 +96,20 @@ func encodeCopy(t *pgtable.Table, changes []BatchChange) ([]byte, error) {
 	for _, l := range changes {
 		size += len(l.Change.GetAfter().GetValue()) + 100 // a guess, which avoids most reallocations
 	}
-	data := make([]byte, 0, size)
+	data, e := make([]byte, 0, size), encoder{table: t}
 	for _, l := range changes {
-		r, err := encodeRow(t, l)
+		values, err := e.encode(l)
 		if err != nil {
 			return nil, err
 		}
-		data = appendRow(t, data, r)
+		data = appendRow(t, data, l.Change, values)
 	}
 	return data, nil
 }
 
 // appendRow appends the line for an instance's row, including the platform's columns.
-func appendRow(t *pgtable.Table, b []byte, r Row) []byte {
-	b = appendFields(b, t.Mapping.Columns, r.Values)
-	c := r.Change.Change
+func appendRow(t *pgtable.Table, b []byte, c *rkcyv1.Change, values []rkcyimpl.Value) []byte {
+	b = appendFields(b, t.Mapping.Columns, values)
 	b = strconv.AppendUint(append(b, '\t'), c.GetAfter().GetVersion(), 10)
 	b = time.UnixMilli(c.GetEffectiveTimeMs()).UTC().AppendFormat(append(b, '\t'), time.RFC3339Nano)
 	return append(b, '\n')
@@ -119,32 +119,30 @@ func appendRow(t *pgtable.Table, b []byte, r Row) []byte {
 const copyNull = `\N`
 
 // appendFields appends values, separated by tabs. Their types must have been checked.
-func appendFields(b []byte, columns []rkcyimpl.Column, values []any) []byte {
-	for i, value := range values {
+func appendFields(b []byte, columns []rkcyimpl.Column, values []rkcyimpl.Value) []byte {
+	for i, v := range values {
 		if i > 0 {
 			b = append(b, '\t')
 		}
-		switch v := value.(type) {
-		case nil:
+		switch v.Kind {
+		case rkcyimpl.KindNull:
 			b = append(b, copyNull...)
-		case string:
-			b = appendEscaped(b, v)
-		case []byte:
+		case rkcyimpl.KindText:
+			b = appendEscaped(b, v.Bytes)
+		case rkcyimpl.KindBytes:
 			if pgtable.TransferOf(columns[i]) == pgtable.AsText {
-				b = appendEscaped(b, v)
+				b = appendEscaped(b, v.Bytes)
 			} else {
-				b = appendBytea(b, v)
+				b = appendBytea(b, v.Bytes)
 			}
-		case bool:
-			b = strconv.AppendBool(b, v)
-		case int32:
-			b = strconv.AppendInt(b, int64(v), 10)
-		case int64:
-			b = strconv.AppendInt(b, v, 10)
-		case float32:
-			b = strconv.AppendFloat(b, float64(v), 'g', -1, 32)
-		case float64:
-			b = strconv.AppendFloat(b, v, 'g', -1, 64)
+		case rkcyimpl.KindBool:
+			b = strconv.AppendBool(b, v.Bits != 0)
+		case rkcyimpl.KindInt32, rkcyimpl.KindInt64:
+			b = strconv.AppendInt(b, int64(v.Bits), 10)
+		case rkcyimpl.KindFloat32:
+			b = strconv.AppendFloat(b, float64(math.Float32frombits(uint32(v.Bits))), 'g', -1, 32)
+		case rkcyimpl.KindFloat64:
+			b = strconv.AppendFloat(b, math.Float64frombits(v.Bits), 'g', -1, 64)
 		}
 	}
 	return b
@@ -153,7 +151,7 @@ func appendFields(b []byte, columns []rkcyimpl.Column, values []any) []byte {
 func appendBytea(b, value []byte) []byte { return hex.AppendEncode(append(b, `\\x`...), value) }
 
 // appendEscaped appends text, and escapes the characters that are special to COPY.
-func appendEscaped[T string | []byte](b []byte, text T) []byte {
+func appendEscaped(b, text []byte) []byte {
 	const special, escaped = "\\\t\n\r", `\tnr`
 	start := 0
 	for i := range len(text) {

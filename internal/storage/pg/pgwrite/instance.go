@@ -17,19 +17,19 @@ ON CONFLICT (concern, key) DO UPDATE SET version = EXCLUDED.version, time = EXCL
 // platformBytes is the size of a row's elements in the results of platformValues.
 const platformBytes = 24
 
-// platformValues returns array parameters for the rows' versions and times.
-func platformValues(rows []Row) (versions, times *pgtable.Array) {
+// platformValues returns array parameters for the versions and times of changes.
+func platformValues(changes []BatchChange) (versions, times *pgtable.Array) {
 	const epochMs = 946_684_800_000 // PostgreSQL counts microseconds from the year 2000
-	versions = pgtable.Int8Array(len(rows), func(i int) int64 {
-		return int64(rows[i].Change.Change.GetAfter().GetVersion()) // encodeRow has checked the range
+	versions = pgtable.Int8Array(len(changes), func(i int) int64 {
+		return int64(changes[i].Change.GetAfter().GetVersion()) // the encoder has checked the range
 	})
-	return versions, pgtable.Int8Array(len(rows), func(i int) int64 {
-		return (rows[i].Change.Change.GetEffectiveTimeMs() - epochMs) * 1000
+	return versions, pgtable.Int8Array(len(changes), func(i int) int64 {
+		return (changes[i].Change.GetEffectiveTimeMs() - epochMs) * 1000
 	})
 }
 
-func queueInstances(t *pgtable.Table, work *pgx.Batch, rows []Row) {
-	keys := pgtable.TextArray(rowKeys(rows))
-	versions, times := platformValues(rows)
+func queueInstances(t *pgtable.Table, work *pgx.Batch, rows *Rows) {
+	keys := pgtable.TextArray(rows.keys())
+	versions, times := platformValues(rows.changes)
 	work.Queue(upsertInstances, t.Mapping.Concern, keys, versions, times)
 }

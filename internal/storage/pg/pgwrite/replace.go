@@ -147,17 +147,17 @@ const inheritanceProblem = "the instance was deleted and created again, " +
 // queueReplace adds the statements that replace rows which other instances may refer to, so that queueClear may have
 // left them. It deletes and inserts in one statement, which satisfies a foreign key with NO ACTION. args holds the
 // parameters of t.InsertRows.
-func queueReplace(t *pgtable.Table, work *pgx.Batch, rows []Row, args []any) {
-	keys, some := t.KeyArgs(rowKeys(rows))
+func queueReplace(t *pgtable.Table, work *pgx.Batch, rows *Rows, args []any) {
+	keys, some := t.KeyArgs(rows.keys())
 	managed := slices.ContainsFunc(t.Referrers(), func(k pgtable.ForeignKey) bool { return k.Managed })
 	// An ON DELETE action would run at the end of the statement, and so also affect the new rows. With such a foreign
 	// key, the insertion fails if an old row is left, and the bisector then uses opOverwrite.
-	if !some || rows[0].Change.op == opReplace && !managed || slices.ContainsFunc(t.Referrers(), pgtable.ForeignKey.Pins) {
+	if !some || rows.changes[0].op == opReplace && !managed || slices.ContainsFunc(t.Referrers(), pgtable.ForeignKey.Pins) {
 		work.Queue(t.InsertRows, args...)
 		return
 	}
 	for _, k := range t.Referrers() {
-		if !k.Managed && k.Action == pgtable.NoAction && rows[0].Change.op != opReinsert {
+		if !k.Managed && k.Action == pgtable.NoAction && rows.changes[0].op != opReinsert {
 			queueNoInheritance(t, work, k, keys)
 		}
 	}
@@ -168,8 +168,8 @@ func queueReplace(t *pgtable.Table, work *pgx.Batch, rows []Row, args []any) {
 
 // queueOverwrite adds the statements that insert rows, or give all columns of an old row the values that a new one
 // would have. args holds the parameters of t.InsertRows.
-func queueOverwrite(t *pgtable.Table, work *pgx.Batch, rows []Row, args []any) {
-	keys, some := t.KeyArgs(rowKeys(rows))
+func queueOverwrite(t *pgtable.Table, work *pgx.Batch, rows *Rows, args []any) {
+	keys, some := t.KeyArgs(rows.keys())
 	key := pgtable.ColumnNames(t.Mapping.KeyColumns())
 	var set []string
 	for i, k := range t.Referrers() {
@@ -206,12 +206,4 @@ func queueNoInheritance(t *pgtable.Table, work *pgx.Batch, k pgtable.ForeignKey,
 		condition = "EXISTS (" + k.Referring() + ")"
 	}
 	t.QueueUnreferenced(work, k, condition, keys, inheritanceProblem)
-}
-
-func rowKeys(rows []Row) []string {
-	keys := make([]string, len(rows))
-	for i, r := range rows {
-		keys[i] = r.Change.Change.GetKey()
-	}
-	return keys
 }

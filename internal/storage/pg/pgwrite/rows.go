@@ -3,13 +3,11 @@ package pgwrite
 import (
 	"cmp"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -19,7 +17,7 @@ const (
 	// DeferConstraints lets the rows of a transaction refer to each other in any order, as far as the
 	// tables allow it.
 	DeferConstraints = "SET CONSTRAINTS ALL DEFERRED"
-	// MaxStatementBytes limits the size of the rows in one statement. A protocol message cannot
+	// MaxStatementBytes is the size of the rows at which a statement ends. A protocol message cannot
 	// exceed 1 GiB, and both client and server hold it in memory.
 	MaxStatementBytes = 16 << 20
 )
@@ -44,13 +42,6 @@ func (l BatchChange) fail(err error) error {
 // rejected rows, and the rest of the update is applied.
 func (l BatchChange) reject(err error) error {
 	return fmt.Errorf("%w: change of %s %q: %w", pgtable.ErrRejected, l.Partition.Concern, l.Change.GetKey(), err)
-}
-
-// Row is a change encoded as column values.
-type Row struct {
-	Change BatchChange
-	Values []any
-	bytes  int
 }
 
 // LastChanges returns the last change of each instance, sorted by the given order of Concerns and
@@ -169,28 +160,26 @@ func queueWrites(t *pgtable.Table, work *pgx.Batch, changes []BatchChange) error
 
 // queueOperation is like queueWrites, for the changes with one operation.
 func queueOperation(t *pgtable.Table, work *pgx.Batch, changes []BatchChange, op operation) error {
-	var rows []Row
-	size := 0
+	var rows *Rows
+	e := encoder{table: t}
 	for i, l := range changes {
 		if l.op != op {
 			continue
 		}
-		r, err := encodeRow(t, l)
+		values, err := e.encode(l)
 		if err != nil {
 			return err
 		}
-		if len(rows) > 0 && size+r.bytes > MaxStatementBytes {
-			queuePut(t, work, rows)
-			// Not rows[:0]: the queued statement refers to these rows until it is sent.
-			rows, size = rows[len(rows):], 0
-		}
 		if rows == nil {
-			rows = make([]Row, 0, len(changes)-i)
+			rows = NewRows(t, len(changes)-i)
 		}
-		rows = append(rows, r)
-		size += r.bytes
+		rows.Add(l, values)
+		if rows.bytes >= MaxStatementBytes {
+			queuePut(t, work, rows)
+			rows = nil
+		}
 	}
-	if len(rows) > 0 {
+	if rows != nil {
 		queuePut(t, work, rows)
 	}
 	return nil
@@ -211,56 +200,26 @@ func queueDeletes(t *pgtable.Table, work *pgx.Batch, changes []BatchChange) {
 }
 
 // queuePut adds the statements that write instances. They refer to rows until they have been sent.
-func queuePut(t *pgtable.Table, work *pgx.Batch, rows []Row) {
+func queuePut(t *pgtable.Table, work *pgx.Batch, rows *Rows) {
 	QueueUpsert(t, work, rows)
 	if t.Tracked() {
 		queueInstances(t, work, rows)
 	}
 }
 
-// encodeRow decodes the instance of a change, and returns its values, whose types suit the columns.
-func encodeRow(t *pgtable.Table, l BatchChange) (Row, error) {
-	m, value := t.Mapping.New(), l.Change.GetAfter().GetValue()
-	if err := codec.Unmarshal(value, m); err != nil {
-		return Row{}, l.reject(fmt.Errorf("the instance cannot be decoded: %w", err))
+// QueueUpsert adds the statement that writes rows, if there are any.
+func QueueUpsert(t *pgtable.Table, work *pgx.Batch, rows *Rows) {
+	if len(rows.changes) == 0 {
+		return
 	}
-	if codec.ScanAs(m, value).Unknown() {
-		if in, number := t.Extension.UnknownField(m, value); in != nil { // the row would silently drop the field
-			// Block the update instead of setting this row aside, because the newer program's other
-			// changes need a newer storage worker too.
-			return Row{}, l.fail(fmt.Errorf("a newer program wrote field %d of %s, "+
-				"which is neither in this program nor among %w; %s, or reserve the number if the field was removed",
-				number, in.FullName(), pgtable.ErrModels, recordRemedy))
-		}
-	}
-	if l.Change.GetAfter().GetVersion() > math.MaxInt64 {
-		return Row{}, l.reject(fmt.Errorf("version %d is too large for a bigint column", l.Change.GetAfter().GetVersion()))
-	}
-	values, err := t.Mapping.Row(l.Change.GetKey(), m)
-	if err == nil {
-		err = pgtable.CheckTypes(t.Mapping.Columns, values)
-	}
-	if err != nil {
-		return Row{}, l.reject(err)
-	}
-	return Row{Change: l, Values: values, bytes: platformBytes + pgtable.SizeOf(values)}, nil
-}
-
-// QueueUpsert adds the statement that writes rows, whose changes must have the same operation.
-func QueueUpsert(t *pgtable.Table, work *pgx.Batch, rows []Row) {
-	args := ColumnArrays(t.Mapping.Columns, rows)
-	if !t.Mapping.Existing {
-		versions, times := platformValues(rows)
-		args = append(args, versions, times)
-	}
-	switch {
-	case len(rows) > 0 && rows[0].Change.op == opUpsert && t.Merged.Load():
+	switch op, args := rows.changes[0].op, rows.args(); {
+	case op == opUpsert && t.Merged.Load():
 		work.Queue(t.MergeRows, args...)
-	case len(rows) == 0 || rows[0].Change.op == opUpsert:
+	case op == opUpsert:
 		work.Queue(t.UpsertRows, args...)
-	case rows[0].Change.op == opInsert:
+	case op == opInsert:
 		work.Queue(t.InsertRows, args...)
-	case rows[0].Change.op == opOverwrite:
+	case op == opOverwrite:
 		queueOverwrite(t, work, rows, args)
 	default:
 		queueReplace(t, work, rows, args)

@@ -94,14 +94,14 @@ func (c *conflict) holders(changes []BatchChange) (with string, args []any, err 
 	if !some || len(c.columns) == 0 {
 		return "", nil, nil
 	}
-	var rows []Row
+	rows, e := NewRows(t, len(changes)), encoder{table: t}
 	for _, l := range changes {
 		if l.op.writes() {
-			r, err := encodeRow(t, l)
+			values, err := e.encode(l)
 			if err != nil {
 				return "", nil, err
 			}
-			rows = append(rows, r)
+			rows.Add(l, values)
 		}
 	}
 	var names, params, values []string
@@ -109,7 +109,7 @@ func (c *conflict) holders(changes []BatchChange) (with string, args []any, err 
 		if !column.Key && !slices.Contains(c.columns, column) {
 			continue
 		}
-		args, names = append(args, columnArray(t.Mapping.Columns, rows, i)), append(names, column.Name)
+		args, names = append(args, rows.Array(i)), append(names, column.Name)
 		params, values = append(params, fmt.Sprintf("$%d::%s", len(args), pgtable.TransferOf(column))),
 			append(values, pgtable.WriteAs(column, "u."+pgtable.Quote(column.Name)))
 	}

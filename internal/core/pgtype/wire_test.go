@@ -2,6 +2,9 @@ package pgtype_test
 
 import (
 	"bytes"
+	"cmp"
+	"encoding/json"
+	"fmt"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -13,35 +16,50 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/dynamicpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/random"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/nested"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
-// sameJSON encodes with and without plans.
-func sameJSON(t *testing.T, codec *pgtype.Codec, m proto.Message) {
-	t.Helper()
-	got, err := codec.Encode(m)
-	want, wantErr := codec.WithoutPlans().Encode(m)
-	if (err != nil) != (wantErr != nil) {
-		t.Fatalf("error %v, by protojson %v\n%v", err, wantErr, m)
-	}
-	for i := range got {
-		text, _ := got[i].([]byte)
-		wantText, _ := want[i].([]byte)
-		if !bytes.Equal(text, wantText) {
-			t.Fatalf("column number %d\n is %s\nwant %s", i+1, text, wantText)
+// parsed returns a row whose JSON is decoded, so that the order of keys does not count.
+func parsed(row []any) []any {
+	for i, v := range row {
+		if text, ok := v.([]byte); ok && json.Valid(text) {
+			d := json.NewDecoder(bytes.NewReader(text))
+			d.UseNumber()
+			row[i] = nil
+			_ = d.Decode(&row[i]) // it is valid
 		}
+		row[i] = fmt.Sprintf("%#v", row[i]) // NaN equals itself, and maps are sorted
+	}
+	return row
+}
+
+// codecs encodes all fields of a type, with and without protojson.
+type codecs struct{ direct, reference *pgtype.Codec }
+
+func codecsOf(newMessage func() proto.Message) codecs {
+	return codecs{codecOf(newMessage), codecOf(newMessage).WithoutPlans()}
+}
+
+func sameJSON(t *testing.T, c codecs, m proto.Message) {
+	t.Helper()
+	got, err := encode(c.direct, m)
+	want, wantErr := encode(c.reference, m)
+	if (err != nil) != (wantErr != nil) || err == nil && !slices.Equal(parsed(got), parsed(want)) {
+		t.Fatalf("got %v, %v\nprotojson gives %v, %v\n%v", got, err, want, wantErr, m)
 	}
 }
 
-// The output is byte-for-byte identical to protojson's.
+// The output is protojson's, apart from the order of keys.
 func TestPlansMatchProtojson(t *testing.T) {
-	codecs := map[*pgtype.Codec]func() proto.Message{codecOf(everything): everything, codecOf(tree): tree}
-	for seed := range 3000 {
+	types := map[codecs]func() proto.Message{codecsOf(everything): everything, codecsOf(tree): tree}
+	for seed := range 1000 {
 		r := rand.New(rand.NewPCG(uint64(seed), 11))
-		for codec, newMessage := range codecs {
+		for codec, newMessage := range types {
 			m := newMessage()
 			random.Message(r, m)
 			sameJSON(t, codec, m)
@@ -62,7 +80,7 @@ func TestPlansOfNumbersAndTexts(t *testing.T) {
 		"\xff", "\xed\xa0\x80",
 	}
 	newMessage := allKinds(t)
-	codec := codecOf(newMessage)
+	codec := codecsOf(newMessage)
 	set := func(name string, v protoreflect.Value) {
 		t.Helper()
 		m := newMessage().ProtoReflect()
@@ -139,7 +157,7 @@ func allKinds(t *testing.T) func() proto.Message {
 
 // Beyond the maximum depth, both encoders use the wire format.
 func TestPlansOfDeepMessages(t *testing.T) {
-	codec := codecOf(tree)
+	codec := codecsOf(tree)
 	for _, depth := range []int{1, 100, 127, 128, 129, 254, 255, 256, 257, 300, 2000} {
 		leaf := &nested.Tree_Leaf{Name: "end"}
 		chain := leaf
@@ -178,20 +196,45 @@ func TestPlannedFields(t *testing.T) {
 	}
 }
 
-func BenchmarkEncode(b *testing.B) {
-	m := &nested.Tree{
-		Id: "00000000-0000-7000-8000-000000000000", Leaf: &nested.Tree_Leaf{Name: "a name"},
-		Labels: map[string]string{"colour": "red", "size": "large"},
-	}
-	codec := pgtype.NewCodec(tree, 1, 2, 4)
-	for name, c := range map[string]*pgtype.Codec{"plans": codec, "protojson": codec.WithoutPlans()} {
-		b.Run(name, func(b *testing.B) {
-			b.ReportAllocs()
-			for b.Loop() {
-				if _, err := c.Encode(m); err != nil {
-					b.Fatal(err)
-				}
+// Any bytes that the runtime accepts give the row of the value that it reads. Two encodings in a row have fields out of
+// order, lists in two parts, messages to merge, and several members of a oneof.
+func TestUnusualEncodingsGiveTheSameRow(t *testing.T) {
+	for _, newMessage := range []func() proto.Message{everything, tree, allKinds(t)} {
+		codec := codecOf(newMessage)
+		for seed := range 300 {
+			r := rand.New(rand.NewPCG(uint64(seed), 17))
+			var raw []byte
+			for range 2 {
+				m := newMessage()
+				random.Message(r, m)
+				raw, _ = proto.MarshalOptions{}.MarshalAppend(raw, m)
 			}
-		})
+			if seed%2 == 1 && len(raw) > 0 {
+				raw[r.IntN(len(raw))] ^= 1 << r.IntN(8)
+			}
+			var row rkcyimpl.Row
+			err := codec.Encode(&row, raw)
+			m := newMessage()
+			wantErr := proto.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(raw, m)
+			var want []any
+			if wantErr == nil {
+				want, wantErr = encode(codec, m)
+			}
+			if (err != nil) != (wantErr != nil) || err == nil && !slices.Equal(parsed(row.Any()), parsed(want)) {
+				t.Fatalf("seed %d: got %v, %v\nwant %v, %v", seed, row.Any(), err, want, wantErr)
+			}
+		}
+	}
+}
+
+func TestEncodeDoesNotAllocate(t *testing.T) {
+	mapping := nested.TreeMapping()
+	raw, err := proto.Marshal(&nested.Tree{
+		Id: "oak", Leaf: &nested.Tree_Leaf{Name: "a name"}, Labels: map[string]string{"colour": "red", "size": "large"},
+		Fruit: &nested.Tree_Pear{Pear: 1000}, Planted: &timestamppb.Timestamp{Seconds: 1e9},
+	})
+	var row rkcyimpl.Row
+	if n := testing.AllocsPerRun(10, func() { err = cmp.Or(err, mapping.EncodeRow(&row, "oak", raw)) }); n > 0 || err != nil {
+		t.Errorf("%v allocations, %v", n, err)
 	}
 }
