@@ -52,6 +52,7 @@ func (t *Target) Apply(ctx context.Context, u storageapi.Update) error {
 // if the database rejects a row. Otherwise it isolates such rows, stores their changes in the table of rejected
 // rows, and writes all others.
 func (t *Target) apply(ctx context.Context, set *pgtable.Set, u *storageapi.Update, bisect bool) error {
+	large := t.large.Swap(nil).Continues(set, u) // it is put back only if a bulk write commits
 	conn, err := t.pool.Acquire(ctx)
 	if err != nil {
 		return pgtable.ApplyError(err)
@@ -88,7 +89,7 @@ func (t *Target) apply(ctx context.Context, set *pgtable.Set, u *storageapi.Upda
 	queueDeleted(work, changes)
 	var rejected []pgwrite.Rejection
 	if !bisect {
-		err = (&pgwrite.BulkWriter{Conn: conn.Conn(), Tables: set.Tables, Work: work}).Write(ctx, changes)
+		err = (&pgwrite.BulkWriter{Conn: conn.Conn(), Tables: set.Tables, Work: work, Large: large}).Write(ctx, changes)
 	} else if err = conn.SendBatch(ctx, work).Close(); err == nil {
 		rejected, err = pgwrite.Bisect(ctx, set, conn, changes)
 	}
@@ -103,6 +104,9 @@ func (t *Target) apply(ctx context.Context, set *pgtable.Set, u *storageapi.Upda
 	}
 	if err != nil {
 		return pgtable.ApplyError(err)
+	}
+	if !bisect {
+		t.large.Store(large)
 	}
 	failpoint.Hit(failpoint.DatabaseAfterCommit)
 	for _, r := range rejected {

@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
@@ -33,6 +34,9 @@ type Table struct {
 	// SelectKeys returns the key columns of the given rows. CopyRows inserts rows with COPY.
 	SelectKeys, CopyRows string
 
+	// Partial returns nil if the rows must always be written whole.
+	Partial func() *Partial
+
 	// transfers has the transfer of each column of the mapping.
 	transfers []transfer
 	// foreignKeys holds the result of referrers. Set.WriteOrder sets it.
@@ -43,6 +47,7 @@ type Table struct {
 
 func New(m rkcyimpl.Mapping) *Table {
 	t := &Table{Mapping: m}
+	t.Partial = sync.OnceValue(func() *Partial { return newPartial(t) })
 	for _, c := range m.Columns {
 		t.transfers = append(t.transfers, TransferOf(c))
 	}

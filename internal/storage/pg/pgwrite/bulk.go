@@ -32,6 +32,11 @@ type BulkWriter struct {
 	Tables map[string]*pgtable.Table
 	// Work holds the statements that have not yet been sent on the requests channel.
 	Work *pgx.Batch
+	// Large is the result of LargeRows.Continues for the update.
+	Large *LargeRows
+	// missed lists the changes whose partial update has found another row than it expected. It belongs to the goroutine
+	// that uses Conn.
+	missed []BatchChange
 	// requests carries encoded requests to the goroutine that uses conn.
 	requests chan func(context.Context) error
 }
@@ -66,7 +71,21 @@ func (b *BulkWriter) Write(ctx context.Context, changes []BatchChange) error {
 		}
 		return nil
 	})
-	return g.Wait()
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	for _, run := range ByConcern(b.missed) {
+		for chunk := range chunks(run) {
+			work := &pgx.Batch{}
+			if err := queueWrites(b.Tables[run[0].Partition.Concern], work, chunk); err != nil {
+				return err
+			}
+			if err := pgtable.Send(ctx, b.Conn, work); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // encode builds and submits the database requests that write the changes. Each element of runs holds the changes
@@ -86,6 +105,7 @@ func (b *BulkWriter) encode(ctx context.Context, runs [][]BatchChange, probes []
 	}
 	for i, run := range runs {
 		t := b.Tables[run[0].Partition.Concern]
+		partial, stamp := b.Large.compare(t, run)
 		others, added := probes[i].split(run)
 		for chunk := range chunks(others) {
 			if err := queueWrites(t, b.Work, chunk); err != nil {
@@ -102,11 +122,28 @@ func (b *BulkWriter) encode(ctx context.Context, runs [][]BatchChange, probes []
 		if err := b.copyRows(ctx, t, added); err != nil {
 			return err
 		}
+		if err := b.updatePartly(ctx, t, partial); err != nil {
+			return err
+		}
+		if stamp != nil {
+			queueStamp(t, b.Work, stamp)
+		}
 	}
 	for _, run := range slices.Backward(runs) {
 		queueDeletes(b.Tables[run[0].Partition.Concern], b.Work, run)
 	}
 	return b.flush(ctx)
+}
+
+// updatePartly submits the statements for the changes that keep columns.
+func (b *BulkWriter) updatePartly(ctx context.Context, t *pgtable.Table, changes []partialChange) (err error) {
+	for len(changes) > 0 && err == nil {
+		changes, err = queuePartial(t, b.Work, changes, func(missed []BatchChange) { b.missed = append(b.missed, missed...) })
+		if len(changes) > 0 { // the last statement shares the round trip of the next flush
+			err = b.flush(ctx)
+		}
+	}
+	return err
 }
 
 // CopyRows submits the COPY requests for instances that have no row yet.

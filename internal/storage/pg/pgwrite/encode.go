@@ -20,7 +20,12 @@ type encoder struct {
 
 // encode returns the values of a change's row, which suit the columns. They are valid until the next call.
 func (e *encoder) encode(l BatchChange) ([]rkcyimpl.Value, error) {
-	t, instance := e.table, l.Change.GetAfter().GetValue()
+	return e.encodeAs(l, l.Change.GetAfter().GetValue())
+}
+
+// encodeAs is like encode, but takes the values from the given bytes.
+func (e *encoder) encodeAs(l BatchChange, instance []byte) ([]rkcyimpl.Value, error) {
+	t := e.table
 	if e.empty == nil {
 		e.empty = t.Mapping.New()
 	}

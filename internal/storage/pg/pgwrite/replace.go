@@ -30,6 +30,8 @@ const (
 	opOverwrite
 	// opReinsert deletes and inserts the row of an instance that has not been deleted; see bisector.tryVacating.
 	opReinsert
+	// opPartial updates the row, but keeps some of its columns. Only a BulkWriter uses it; see LargeRows.
+	opPartial
 	// opDelete deletes the row.
 	opDelete
 	// opClear deletes the row unless the row of another instance refers to it. It is the first half of opReplace.
