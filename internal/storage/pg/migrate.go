@@ -104,11 +104,6 @@ func (r *migrationReviewer) Schema(ctx context.Context, conn *pgx.Conn, later st
 }
 
 func (r *migrationReviewer) Statement(ctx context.Context, conn *pgx.Conn, sql string, run func() error) error {
-	if disablesGuard.MatchString(sql) {
-		if err := r.requireStopped(ctx, "it disables the write guard"); err != nil {
-			return err
-		}
-	}
 	before, err := readLayouts(ctx, conn, r.mappings)
 	if err != nil {
 		return err
@@ -131,35 +126,47 @@ func (r *migrationReviewer) Statement(ctx context.Context, conn *pgx.Conn, sql s
 			return r.requireStopped(ctx, how)
 		}
 	}
-	var unguarded bool
-	err = conn.QueryRow(ctx, `SELECT current_setting($1, true) IS NOT DISTINCT FROM 'on'
-    OR current_setting('session_replication_role') = 'replica'`, guardSetting).Scan(&unguarded)
-	if err != nil || !unguarded {
-		return err
-	}
-	return r.requireStopped(ctx, "it sets "+guardSetting+" or session_replication_role")
+	return r.checkGuard(ctx, conn, sql)
 }
 
 var (
-	// disablesGuard matches the other ways to write a table without firing its guard.
-	disablesGuard = regexp.MustCompile(`(?i)\bDISABLE\s+TRIGGER\s+(?:ALL\b|USER\b|"?rkcy_)|\bsession_replication_role\b`)
-	// mayChangeValues and mayConstrain match the scripts that must not run unseen, even if the words are in a DO block.
-	mayChangeValues = regexp.MustCompile(`(?is)\bALTER\s+TABLE\b[^;]*\bTYPE\b|` + regexp.QuoteMeta(guardSetting))
-	mayConstrain    = regexp.MustCompile(`(?is)\bALTER\s+TABLE\b[^;]*\bADD\b[^;]*\b(?:CHECK|UNIQUE|REFERENCES|EXCLUDE)\b|` +
+	// readsGuard matches what a trigger of the application, or a copy of the guard, may safely do with its setting.
+	readsGuard = regexp.MustCompile(`(?i)\bcurrent_setting\s*\(\s*'` + regexp.QuoteMeta(guardSetting) + `'`)
+	// bypassesGuard matches the ways to write a table past its guard, even if the words are in a DO block.
+	bypassesGuard = regexp.MustCompile(`(?i)\bDISABLE\s+TRIGGER\s+(?:ALL\b|USER\b|"?rkcy_)|\bsession_replication_role\b|` +
+		regexp.QuoteMeta(guardSetting))
+	// mayChangeType and mayConstrain match the other scripts that must not run unseen.
+	mayChangeType = regexp.MustCompile(`(?is)\bALTER\s+TABLE\b[^;]*\bTYPE\b`)
+	mayConstrain  = regexp.MustCompile(`(?is)\bALTER\s+TABLE\b[^;]*\bADD\b[^;]*\b(?:CHECK|UNIQUE|REFERENCES|EXCLUDE)\b|` +
 		`\bCREATE\s+(?:OR\s+REPLACE\s+)?(?:UNIQUE|CONSTRAINT|TRIGGER)\b`)
 )
+
+// checkGuard requires a stopped platform if sql bypasses the write guard. Only its text shows a bypass that it ends again,
+// and only the session shows one that an earlier statement or a function has begun. conn is nil if sql has yet to run.
+func (r *migrationReviewer) checkGuard(ctx context.Context, conn *pgx.Conn, sql string) error {
+	bypassed := bypassesGuard.MatchString(readsGuard.ReplaceAllString(sql, ""))
+	if !bypassed && conn != nil {
+		const inSession = `SELECT current_setting($1, true) IS NOT DISTINCT FROM 'on'
+    OR current_setting('session_replication_role') = 'replica'`
+		if err := conn.QueryRow(ctx, inSession, guardSetting).Scan(&bypassed); err != nil {
+			return err
+		}
+	}
+	if !bypassed {
+		return nil
+	}
+	return r.requireStopped(ctx, "it disables the write guard, or sets "+guardSetting+" or session_replication_role")
+}
 
 func (r *migrationReviewer) Unreviewable(ctx context.Context, sql string) error {
 	switch {
 	case mayConstrain.MatchString(sql):
 		return txn.Errorf(errcode.FailedPrecondition, "it adds a constraint or a trigger in a way that cannot be compared with the "+
 			"model and undone; use a statement of its own, without BEGIN or COMMIT, and give a concurrently built index a name")
-	case disablesGuard.MatchString(sql):
-		return r.requireStopped(ctx, "it disables the write guard")
-	case mayChangeValues.MatchString(sql):
-		return r.requireStopped(ctx, "it commits by itself, and changes a type or sets "+guardSetting)
+	case mayChangeType.MatchString(sql):
+		return r.requireStopped(ctx, "it commits by itself, and changes a type")
 	}
-	return nil
+	return r.checkGuard(ctx, nil, sql)
 }
 
 func (r *migrationReviewer) requireStopped(ctx context.Context, how string) error {

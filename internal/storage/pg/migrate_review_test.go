@@ -68,6 +68,7 @@ func TestMigrationChangesValuesOnlyWithoutProcessors(t *testing.T) {
 		"CREATE TABLE copy (LIKE first INCLUDING ALL);\nDROP TABLE first;\nALTER TABLE copy RENAME TO first;",
 		"SET LOCAL rkcy.writer = 'on';\nUPDATE first SET big = 0;",
 		"ALTER TABLE first DISABLE TRIGGER ALL;\nUPDATE first SET big = 0;\nALTER TABLE first ENABLE TRIGGER ALL;",
+		block("DO $$ BEGIN SET LOCAL rkcy.writer = 'on'; UPDATE first SET big = 0; RESET rkcy.writer; END $$;"),
 		"SET LOCAL session_replication_role = replica;\nUPDATE first SET big = 0;",
 	} {
 		if err := p.migrate(script); !errors.Is(err, ErrChangesRows) || !strings.Contains(err.Error(), errProcessor.Error()) {
