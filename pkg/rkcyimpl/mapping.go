@@ -22,6 +22,9 @@ type Mapping struct {
 	// Existing is true for a table that predates the platform. Such a table lacks the platform's
 	// columns, whose values are kept in the table rkcy_instance instead.
 	Existing bool
+	// VersionColumns is true for an existing table that has gained the platform's columns. They are NULL in a row that
+	// the platform has not written since, whose version is therefore still in rkcy_instance.
+	VersionColumns bool
 	// InsertOnly is true for an existing table without a key. Each created instance is appended as a row,
 	// and cannot be read, changed or deleted. Columns must list a key column, which the table does not have.
 	InsertOnly bool
@@ -83,6 +86,9 @@ func (m Mapping) Validate() error {
 	if m.InsertOnly && !m.Existing {
 		errs = append(errs, errors.New("an insert-only table must be an existing table"))
 	}
+	if m.VersionColumns && (!m.Existing || m.InsertOnly) {
+		errs = append(errs, errors.New("only an existing table with a key can gain version columns"))
+	}
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("mapping of %s: %w", m.Concern, err)
 	}
@@ -112,6 +118,9 @@ func checkColumns(columns []Column) (errs []error) {
 	}
 	return errs
 }
+
+// HasVersions reports whether the table has VersionColumn and TimeColumn.
+func (m Mapping) HasVersions() bool { return !m.Existing || m.VersionColumns }
 
 // KeyColumns returns the columns of the primary key.
 func (m Mapping) KeyColumns() (key []Column) {

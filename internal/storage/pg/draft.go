@@ -225,7 +225,7 @@ func draftTable(w pgtable.WantedTable,
 		add += ";\n"
 		var renamed strings.Builder
 		for _, f := range unused {
-			if !alike(c.Type, f.typ) {
+			if !alike(c.Type, f.typ) || c.Name == rkcyimpl.VersionColumn || c.Name == rkcyimpl.TimeColumn { // no field has those
 				continue
 			}
 			fmt.Fprintf(&renamed, "--   %s\n", pgtable.KeepColumn(f.name))

@@ -44,7 +44,7 @@ END $$`}
 			continue
 		}
 		// Other programs may still update the columns that have no field.
-		events := rowEvents + " OF " + pgtable.ColumnList("", pgtable.ColumnNames(m.Columns))
+		events := rowEvents + " OF " + pgtable.ColumnList("", pgtable.ColumnNames(pgtable.Wanted(m).Columns))
 		statements = append(statements, createGuard(guardFunction, pgtable.NameOf(m), events, m.Concern, writer))
 	}
 	return statements

@@ -100,7 +100,7 @@ func retryRejectedRows(ctx context.Context, s *pgtable.Set, tx pgx.Tx) error {
 	if err != nil {
 		return err
 	}
-	if err := pgwrite.AllowReplay(ctx, tx, changes); err != nil {
+	if err := pgwrite.AllowReplay(ctx, s, tx, changes); err != nil {
 		return err
 	}
 	if _, err := tx.Exec(ctx, pgwrite.DeferConstraints); err != nil {

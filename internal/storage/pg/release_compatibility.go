@@ -140,6 +140,8 @@ func (r *releases) compare(ctx context.Context) (incompatibilities, error) {
 		previous := pgtable.ModelOf(pgtable.EmptyMapping(mine)) // what a release starts from if it lacks the Concern
 		if others := found.Others[m.Concern]; len(others) > 0 {
 			previous = others[0]
+		} else if m.VersionColumns {
+			report("the previous release would stop if it was built with Rocketcycle 0.1.0, which lacks the option version_columns")
 		}
 		// The migration may not have run yet, so assume that all columns exist.
 		e, err := pgtable.Extend(previous, []*pgtable.Model{mine}, func(string) bool { return true })

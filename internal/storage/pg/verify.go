@@ -87,7 +87,7 @@ func verify(ctx context.Context, tx pgx.Tx, m rkcyimpl.Mapping, fit func(time.Ti
 		}
 	}
 	twin := m
-	twin.Schema, twin.Table = "pg_temp", copyTable
+	twin.Schema, twin.Table, twin.VersionColumns = "pg_temp", copyTable, false
 	table := pgtable.New(twin)
 	for {
 		// Not cached, because the columns differ between tables.

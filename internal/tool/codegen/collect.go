@@ -133,7 +133,8 @@ func (c *collector) message(m *protogen.Message) *concernModel {
 	}
 	options := concernOptions(m)
 	concern := &concernModel{message: m, name: options.GetName(), table: options.GetTable(), config: options.GetConfig(),
-		existing: options.GetExisting(), insertOnly: options.GetInsertOnly(), schema: options.GetSchema()}
+		existing: options.GetExisting(), insertOnly: options.GetInsertOnly(), schema: options.GetSchema(),
+		versionColumns: options.GetVersionColumns()}
 	if concern.name == "" {
 		concern.name = ConcernName(string(m.Desc.Name()))
 	}
@@ -164,6 +165,9 @@ func (c *collector) insertOnly(concern *concernModel) {
 				"option (rkcy.v1.concern).foreign_key: %s is insert-only, so its rows cannot be referenced",
 				parent.message.Desc.Name())
 		}
+	}
+	if concern.versionColumns && (!concern.existing || concern.insertOnly) {
+		c.errorf(concern.message.Desc, "only an existing table with a key can gain version columns; remove \"version_columns\"")
 	}
 	described := func(col columnModel) bool { return col.key && col.described != nil }
 	switch {

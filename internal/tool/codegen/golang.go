@@ -459,6 +459,9 @@ func (p *goPrinter) mapping() {
 	if p.existing {
 		p.P("Existing: true,")
 	}
+	if p.versionColumns {
+		p.P("VersionColumns: true,")
+	}
 	if p.insertOnly {
 		p.P("InsertOnly: true,")
 	}

@@ -30,6 +30,8 @@ type concernModel struct {
 	table  string
 	// existing is true if the Concern maps to a table that was created outside the platform.
 	existing bool
+	// versionColumns is true if the existing table has gained the platform's columns.
+	versionColumns bool
 	// insertOnly is true if the existing table has no key.
 	insertOnly bool
 	// schema is the schema of an existing table, or "" to use the search path.

@@ -70,7 +70,7 @@ func mappingOf(desc protoreflect.MessageDescriptor, options *rkcyv1.ConcernOptio
 	name := cmp.Or(options.GetName(), codegen.ConcernName(string(desc.Name())))
 	m := rkcyimpl.Mapping{
 		Concern: name, Table: options.GetTable(), Schema: options.GetSchema(), Existing: true,
-		InsertOnly: options.GetInsertOnly(), New: newMessage,
+		InsertOnly: options.GetInsertOnly(), VersionColumns: options.GetVersionColumns(), New: newMessage,
 	}
 	var numbers []protowire.Number
 	var values []string

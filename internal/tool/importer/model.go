@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/catalog"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -24,6 +25,8 @@ type Message struct {
 	Options *rkcyv1.ConcernOptions
 	// InsertOnly is true if the table has no key. The key field then has no column.
 	InsertOnly bool
+	// VersionColumns is true if the table's owner has given it the platform's columns.
+	VersionColumns bool
 	// Notes describes the decisions that the importer made.
 	Notes []string
 	// Open lists the follow-up work that is left to the user.
@@ -139,8 +142,9 @@ func (m *Message) decide(choices Choices) {
 		return
 	}
 	var absent, unfilled []string
+	m.VersionColumns = key != nil && hasVersionColumns(t, key)
 	for _, c := range t.Columns {
-		if slices.Contains(key, c.Name) {
+		if slices.Contains(key, c.Name) || m.VersionColumns && versionTypes[c.Name] != "" {
 			continue
 		}
 		required := c.NotNull && c.Default == "" && c.Identity == "" // an INSERT without the column would fail
@@ -167,6 +171,20 @@ func (m *Message) decide(choices Choices) {
 		m.open("the platform does not apply the database defaults of these columns: %s; set them in ValidateCreate",
 			strings.Join(unfilled, ", "))
 	}
+}
+
+// versionTypes has the types of the platform's columns.
+var versionTypes = map[string]string{rkcyimpl.VersionColumn: pgtype.Bigint, rkcyimpl.TimeColumn: pgtype.TimestampTZ}
+
+// hasVersionColumns reports whether a table has the platform's columns, as "db draft" would add them.
+func hasVersionColumns(t Table, key []string) bool {
+	found := 0
+	for _, c := range t.Columns {
+		if c.Type == versionTypes[c.Name] && !c.NotNull && c.Generated == "" && c.Default == "" && !slices.Contains(key, c.Name) {
+			found++
+		}
+	}
+	return found == len(versionTypes)
 }
 
 // key returns the key columns, or nil if the table has no usable unique index.

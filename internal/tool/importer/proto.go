@@ -32,6 +32,9 @@ func (m Message) write(b *strings.Builder) {
 		options = append(options, "schema: "+strconv.Quote(m.Table.Schema))
 	}
 	options = append(options, "existing: true")
+	if m.VersionColumns {
+		options = append(options, "version_columns: true")
+	}
 	if m.InsertOnly {
 		options = append(options, "insert_only: true")
 	}

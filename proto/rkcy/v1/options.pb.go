@@ -152,6 +152,9 @@ type ConcernOptions struct {
 	// The table existed before the platform, and keeps its definition. The versions and timestamps of its rows are
 	// stored in rkcy_instance. Set by rkcy import.
 	Existing bool `protobuf:"varint,4,opt,name=existing,proto3" json:"existing,omitempty"`
+	// The existing table has the nullable columns rkcy_version and rkcy_time, which `db draft` adds. A row is then written
+	// once instead of twice. Once a release with this option has written, no release without it can run.
+	VersionColumns bool `protobuf:"varint,20,opt,name=version_columns,json=versionColumns,proto3" json:"version_columns,omitempty"`
 	// Schema of the table. By default, the table is found through the database's search path.
 	Schema string `protobuf:"bytes,5,opt,name=schema,proto3" json:"schema,omitempty"`
 	// CHECK constraints of the table. The platform checks them before a commit.
@@ -248,6 +251,13 @@ func (x *ConcernOptions) GetConfig() bool {
 func (x *ConcernOptions) GetExisting() bool {
 	if x != nil {
 		return x.Existing
+	}
+	return false
+}
+
+func (x *ConcernOptions) GetVersionColumns() bool {
+	if x != nil {
+		return x.VersionColumns
 	}
 	return false
 }
@@ -1649,12 +1659,13 @@ var File_rkcy_v1_options_proto protoreflect.FileDescriptor
 
 const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\n" +
-	"\x15rkcy/v1/options.proto\x12\arkcy.v1\x1a google/protobuf/descriptor.proto\"\x8c\x05\n" +
+	"\x15rkcy/v1/options.proto\x12\arkcy.v1\x1a google/protobuf/descriptor.proto\"\xb5\x05\n" +
 	"\x0eConcernOptions\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x16\n" +
 	"\x06config\x18\x03 \x01(\bR\x06config\x12\x1a\n" +
-	"\bexisting\x18\x04 \x01(\bR\bexisting\x12\x16\n" +
+	"\bexisting\x18\x04 \x01(\bR\bexisting\x12'\n" +
+	"\x0fversion_columns\x18\x14 \x01(\bR\x0eversionColumns\x12\x16\n" +
 	"\x06schema\x18\x05 \x01(\tR\x06schema\x12$\n" +
 	"\x05check\x18\x06 \x03(\v2\x0e.rkcy.v1.CheckR\x05check\x12'\n" +
 	"\x06unique\x18\a \x03(\v2\x0f.rkcy.v1.UniqueR\x06unique\x124\n" +

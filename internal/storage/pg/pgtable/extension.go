@@ -40,9 +40,10 @@ type addedField struct {
 func EmptyMapping(m *Model) rkcyimpl.Mapping {
 	empty := rkcyimpl.Mapping{
 		Concern: m.Concern, Schema: m.Schema, Table: m.Table, Existing: m.Existing, InsertOnly: m.InsertOnly,
-		New:    func() proto.Message { return &emptypb.Empty{} },
-		Encode: func(*rkcyimpl.Row, []byte) error { return nil },
-		Decode: func([]any) (proto.Message, error) { return &emptypb.Empty{}, nil },
+		VersionColumns: m.VersionColumns,
+		New:            func() proto.Message { return &emptypb.Empty{} },
+		Encode:         func(*rkcyimpl.Row, []byte) error { return nil },
+		Decode:         func([]any) (proto.Message, error) { return &emptypb.Empty{}, nil },
 	}
 	if m.IsIndex { // only a program that defines the index can backfill it
 		empty.Index = &rkcyimpl.IndexSource{Retired: true}
@@ -55,6 +56,10 @@ func EmptyMapping(m *Model) rkcyimpl.Mapping {
 func Extend(mine *Model, others []*Model, exists func(column string) bool) (*Extension, error) {
 	e := &Extension{Columns: slices.Clone(mine.Columns), Fields: map[protowire.Number]*addedField{}}
 	for _, other := range others {
+		if other.VersionColumns && !mine.VersionColumns {
+			return nil, fmt.Errorf("another release keeps the versions of its instances in table %s, where this one would not find them; "+
+				"set the option version_columns", mine.TableName())
+		}
 		for i := range other.Desc.Fields().Len() {
 			if err := e.consider(mine, other, other.Desc.Fields().Get(i), exists); err != nil {
 				return nil, err

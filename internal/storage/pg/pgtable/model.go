@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protodesc"
@@ -24,6 +25,8 @@ type Model struct {
 	Existing   bool   `json:"existing,omitempty"`
 	InsertOnly bool   `json:"insert_only,omitempty"`
 	IsIndex    bool   `json:"is_index,omitempty"`
+	// VersionColumns is stored as a suffix of Message; see versionColumnsSuffix.
+	VersionColumns bool `json:"-"`
 
 	Columns []rkcyimpl.Column `json:"columns"`
 	Indexes []string          `json:"indexes,omitempty"`
@@ -34,12 +37,16 @@ type Model struct {
 	Desc protoreflect.MessageDescriptor `json:"-"`
 }
 
+// versionColumnsSuffix makes a model unreadable for format version 1, which would ignore a new key in the JSON, and take
+// outdated versions from the instance table. Such a program stops at a model whose message it cannot find.
+const versionColumnsSuffix = " with the option version_columns"
+
 // ModelOf returns the model of a mapping, without Types.
 func ModelOf(m rkcyimpl.Mapping) *Model {
 	desc := m.New().ProtoReflect().Descriptor()
 	return &Model{
 		Concern: m.Concern, Schema: m.Schema, Table: m.Table, Existing: m.Existing, InsertOnly: m.InsertOnly, IsIndex: m.Index != nil,
-		Columns: m.Columns, Indexes: m.Indexes, Message: desc.FullName(), Desc: desc,
+		Columns: m.Columns, Indexes: m.Indexes, Message: desc.FullName(), Desc: desc, VersionColumns: m.VersionColumns,
 	}
 }
 
@@ -75,6 +82,9 @@ func (m Model) Encode() (raw []byte, err error) {
 	if err != nil {
 		return nil, err
 	}
+	if m.VersionColumns {
+		m.Message += versionColumnsSuffix
+	}
 	return json.Marshal(m)
 }
 
@@ -91,6 +101,8 @@ func DecodeModel(raw []byte) (*Model, error) {
 	if err != nil {
 		return nil, err
 	}
+	name, cut := strings.CutSuffix(string(m.Message), versionColumnsSuffix)
+	m.Message, m.VersionColumns = protoreflect.FullName(name), cut
 	d, _ := files.FindDescriptorByName(m.Message)
 	m.Desc, _ = d.(protoreflect.MessageDescriptor)
 	if m.Desc == nil {

@@ -32,8 +32,8 @@ func SizeOf(values []any) (bytes int) {
 	return bytes
 }
 
-// Tracked reports whether the table's rows have entries in the instance table.
-func (t *Table) Tracked() bool { return t.Mapping.Existing && !t.Mapping.InsertOnly }
+// Tracked reports whether the versions of the table's rows are written to the instance table.
+func (t *Table) Tracked() bool { return !t.Mapping.HasVersions() && !t.Mapping.InsertOnly }
 
 // collectInstances adds the versions from the instance table to the rows in found.
 func collectInstances(rows pgx.Rows, found map[string]*Loaded) error {

@@ -59,7 +59,11 @@ func New(m rkcyimpl.Mapping) *Table {
 		} else {
 			set = append(set, name+" = EXCLUDED."+name)
 		}
-		if c.Name != rkcyimpl.TimeColumn {
+		switch {
+		case c.Name == rkcyimpl.TimeColumn:
+		case c.Name == rkcyimpl.VersionColumn && m.VersionColumns:
+			selected = append(selected, carriedVersion(m))
+		default:
 			selected = append(selected, ReadAs(c, name))
 		}
 	}
@@ -92,6 +96,24 @@ func New(m rkcyimpl.Mapping) *Table {
 		t.makeInsertOnly()
 	}
 	return t
+}
+
+// carriedVersion returns the expression for the version of a row in an existing table that has gained version columns. A
+// row that has not been written since has its version in the instance table, so adding the columns rewrites nothing.
+func carriedVersion(m rkcyimpl.Mapping) string {
+	var parts []string
+	key := m.KeyColumns()
+	for _, c := range key {
+		part := ReadAs(c, Quote(c.Name))
+		if len(key) > 1 { // as in txn.JoinKey
+			part = fmt.Sprintf("replace(replace(%s, '%%', '%%25'), '/', '%%2F')", part)
+		}
+		parts = append(parts, part)
+	}
+	// The aliases keep the instance table's columns from hiding the row's. Its index has the default collation.
+	return fmt.Sprintf("coalesce(%s, (SELECT rkcy_v FROM %s AS rkcy_i(rkcy_c, rkcy_k, rkcy_v, rkcy_t) "+
+		`WHERE rkcy_c = '%s' AND rkcy_k = (%s) COLLATE "default"), 1)`,
+		rkcyimpl.VersionColumn, InstanceTable, strings.ReplaceAll(m.Concern, "'", "''"), strings.Join(parts, " || '/' || "))
 }
 
 // input holds the SQL fragments with which a statement reads its new rows from one array parameter per column.
@@ -216,10 +238,10 @@ type WantedTable struct {
 // written returns the columns that a write passes for a mapping's table, including those of the platform.
 func written(m rkcyimpl.Mapping) []rkcyimpl.Column {
 	columns := slices.Clone(m.Columns)
-	if !m.Existing {
+	if m.HasVersions() {
 		columns = append(columns,
-			rkcyimpl.Column{Name: rkcyimpl.VersionColumn, Type: pgtype.Bigint, NotNull: true},
-			rkcyimpl.Column{Name: rkcyimpl.TimeColumn, Type: pgtype.TimestampTZ, NotNull: true})
+			rkcyimpl.Column{Name: rkcyimpl.VersionColumn, Type: pgtype.Bigint, NotNull: !m.Existing},
+			rkcyimpl.Column{Name: rkcyimpl.TimeColumn, Type: pgtype.TimestampTZ, NotNull: !m.Existing})
 	}
 	return columns
 }

@@ -47,7 +47,7 @@ func (r *Rows) args() []any {
 		args[i] = r.Array(i)
 	}
 	args[0].(*pgtable.Array).Reserve = pgtable.ArrayHeaderBytes*cap(args) + r.bytes + platformBytes*len(r.changes)
-	if !r.table.Mapping.Existing {
+	if r.table.Mapping.HasVersions() {
 		versions, times := platformValues(r.changes)
 		args = append(args, versions, times)
 	}

@@ -51,17 +51,23 @@ func queueProbe(t *pgtable.Table, work *pgx.Batch, changes []BatchChange) *probe
 		return p
 	}
 	keys, _ := t.KeyArgs(created)
-	work.Queue(t.SelectKeys, keys...).Query(func(rows pgx.Rows) error {
-		parts := make([]string, len(keys))
+	work.Queue(t.SelectKeys, keys...).Query(collectKeys(p.stored))
+	return p
+}
+
+// collectKeys returns a function that adds keys to a set. It reads rows of key columns, which are selected as text.
+func collectKeys(keys map[string]bool) func(pgx.Rows) error {
+	return func(rows pgx.Rows) error {
+		var parts []string
 		for rows.Next() {
-			for i, part := range rows.RawValues() { // key columns are selected as text
-				parts[i] = string(part)
+			parts = parts[:0]
+			for _, part := range rows.RawValues() {
+				parts = append(parts, string(part))
 			}
-			p.stored[txn.JoinKey(parts...)] = true
+			keys[txn.JoinKey(parts...)] = true
 		}
 		return rows.Err()
-	})
-	return p
+	}
 }
 
 // creates reports whether a change writes the first row of an instance.

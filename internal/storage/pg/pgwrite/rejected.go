@@ -70,7 +70,7 @@ func Bisect(ctx context.Context, s *pgtable.Set, db pgtable.Querier, changes []B
 	if err := combineRejected(ctx, s, db, changes, isKnown); err != nil {
 		return nil, err
 	}
-	if err := AllowReplay(ctx, db, changes); err != nil {
+	if err := AllowReplay(ctx, s, db, changes); err != nil {
 		return nil, err
 	}
 	// Bisect the previously rejected instances as a separate group. They are likely to fail again, and

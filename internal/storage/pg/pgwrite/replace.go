@@ -11,6 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -82,8 +83,8 @@ func combined(earlier, later *rkcyv1.Change) *rkcyv1.Change {
 
 // AllowReplay lets the changes that create an instance overwrite a row that the platform has written for the same
 // key. A database that has lost its position has such rows, and gets the whole log again. They are recognized by their
-// entries in the instance table. In a table that needs no entries, the write guard admits no other rows.
-func AllowReplay(ctx context.Context, db pgtable.Querier, changes []BatchChange) error {
+// versions. In a table that the platform has created, the write guard admits no other rows.
+func AllowReplay(ctx context.Context, s *pgtable.Set, db pgtable.Querier, changes []BatchChange) error {
 	for _, run := range ByConcern(changes) {
 		name, keys := run[0].Partition.Concern, slices.DeleteFunc(keysOf(run, opInsert), func(key string) bool {
 			return !pgtable.Storable(key)
@@ -91,16 +92,13 @@ func AllowReplay(ctx context.Context, db pgtable.Querier, changes []BatchChange)
 		if len(keys) == 0 {
 			continue
 		}
-		rows, err := db.Query(ctx, selectInstanceKeys, name, keys)
-		if err != nil {
-			return err
+		work, written := &pgx.Batch{}, map[string]bool{}
+		work.Queue(selectInstanceKeys, name, keys).Query(collectKeys(written))
+		if t := s.Tables[name]; t.Mapping.VersionColumns {
+			args, _ := t.KeyArgs(keys)
+			work.Queue(t.SelectKeys+" AND "+rkcyimpl.VersionColumn+" IS NOT NULL", args...).Query(collectKeys(written))
 		}
-		written := map[string]bool{}
-		var key string
-		if _, err := pgx.ForEachRow(rows, []any{&key}, func() error {
-			written[key] = true
-			return nil
-		}); err != nil {
+		if err := db.SendBatch(ctx, work).Close(); err != nil {
 			return err
 		}
 		for i, l := range run {

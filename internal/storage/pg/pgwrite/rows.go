@@ -194,7 +194,7 @@ func queueDeletes(t *pgtable.Table, work *pgx.Batch, changes []BatchChange) {
 	}
 	t.QueueNoCascade(work, keys)
 	work.Queue(t.DeleteRows, keys...)
-	if t.Tracked() {
+	if t.Tracked() || t.Mapping.VersionColumns { // such a row can have an entry from before it had those columns
 		work.Queue(deleteInstances, t.Mapping.Concern, gone)
 	}
 }

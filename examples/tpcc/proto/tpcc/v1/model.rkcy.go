@@ -241,9 +241,10 @@ func WarehouseMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Warehouse) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9)
 	return rkcyimpl.Mapping{
-		Concern:  WarehouseConcern,
-		Table:    "warehouse",
-		Existing: true,
+		Concern:        WarehouseConcern,
+		Table:          "warehouse",
+		Existing:       true,
+		VersionColumns: true,
 		Columns: []rkcyimpl.Column{
 			{Name: "w_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "w_name", Type: "character varying(10)", Text: true},
@@ -513,9 +514,10 @@ func DistrictMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(District) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10)
 	return rkcyimpl.Mapping{
-		Concern:  DistrictConcern,
-		Table:    "district",
-		Existing: true,
+		Concern:        DistrictConcern,
+		Table:          "district",
+		Existing:       true,
+		VersionColumns: true,
 		Columns: []rkcyimpl.Column{
 			{Name: "d_w_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "d_id", Type: column.Integer, Key: true, Text: true},
@@ -815,9 +817,10 @@ func CustomerMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Customer) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19)
 	return rkcyimpl.Mapping{
-		Concern:  CustomerConcern,
-		Table:    "customer",
-		Existing: true,
+		Concern:        CustomerConcern,
+		Table:          "customer",
+		Existing:       true,
+		VersionColumns: true,
 		Columns: []rkcyimpl.Column{
 			{Name: "c_w_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "c_d_id", Type: column.Integer, Key: true, Text: true},
@@ -1037,9 +1040,10 @@ func HistoryMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(History) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8)
 	return rkcyimpl.Mapping{
-		Concern:  HistoryConcern,
-		Table:    "history",
-		Existing: true,
+		Concern:        HistoryConcern,
+		Table:          "history",
+		Existing:       true,
+		VersionColumns: true,
 		Columns: []rkcyimpl.Column{
 			{Name: "h_w_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "h_id", Type: "uuid", Key: true, Text: true},
@@ -1283,9 +1287,10 @@ func OrderMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Order) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6)
 	return rkcyimpl.Mapping{
-		Concern:  OrderConcern,
-		Table:    "orders",
-		Existing: true,
+		Concern:        OrderConcern,
+		Table:          "orders",
+		Existing:       true,
+		VersionColumns: true,
 		Columns: []rkcyimpl.Column{
 			{Name: "o_w_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "o_d_id", Type: column.Integer, Key: true, Text: true},
@@ -1497,9 +1502,10 @@ func NewOrderRowMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(NewOrderRow) }
 	codec := column.NewCodec(newMessage, 1)
 	return rkcyimpl.Mapping{
-		Concern:  NewOrderRowConcern,
-		Table:    "new_order",
-		Existing: true,
+		Concern:        NewOrderRowConcern,
+		Table:          "new_order",
+		Existing:       true,
+		VersionColumns: true,
 		Columns: []rkcyimpl.Column{
 			{Name: "no_w_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "no_d_id", Type: column.Integer, Key: true, Text: true},
@@ -1735,9 +1741,10 @@ func OrderLineMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(OrderLine) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7)
 	return rkcyimpl.Mapping{
-		Concern:  OrderLineConcern,
-		Table:    "order_line",
-		Existing: true,
+		Concern:        OrderLineConcern,
+		Table:          "order_line",
+		Existing:       true,
+		VersionColumns: true,
 		Columns: []rkcyimpl.Column{
 			{Name: "ol_w_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "ol_d_id", Type: column.Integer, Key: true, Text: true},
@@ -1944,9 +1951,10 @@ func ItemMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Item) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5)
 	return rkcyimpl.Mapping{
-		Concern:  ItemConcern,
-		Table:    "item",
-		Existing: true,
+		Concern:        ItemConcern,
+		Table:          "item",
+		Existing:       true,
+		VersionColumns: true,
 		Columns: []rkcyimpl.Column{
 			{Name: "i_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "i_im_id", Type: column.Integer},
@@ -2197,9 +2205,10 @@ func StockMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Stock) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16)
 	return rkcyimpl.Mapping{
-		Concern:  StockConcern,
-		Table:    "stock",
-		Existing: true,
+		Concern:        StockConcern,
+		Table:          "stock",
+		Existing:       true,
+		VersionColumns: true,
 		Columns: []rkcyimpl.Column{
 			{Name: "s_w_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "s_i_id", Type: column.Integer, Key: true, Text: true},
