@@ -124,6 +124,11 @@ func Unmarshal(raw []byte, m proto.Message) error {
 // UnmarshalNew is a faster Unmarshal for an empty m.
 func UnmarshalNew(raw []byte, m proto.Message) error { return decoding{trusted: true}.merge(raw, m) }
 
+// UnmarshalStored is like UnmarshalNew. If allKnown is true, a Scan of raw would find no unknown field.
+func UnmarshalStored(raw []byte, m proto.Message) (allKnown bool, _ error) {
+	return decoding{trusted: true}.decode(raw, m)
+}
+
 // UnmarshalUntrusted is like Unmarshal for bytes from any source. It refuses malformed bytes, invalid UTF-8 and
 // excessive nesting, and keeps unknown fields.
 func UnmarshalUntrusted(raw []byte, m proto.Message) error {

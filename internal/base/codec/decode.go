@@ -29,22 +29,28 @@ type decoding struct {
 
 // merge decodes raw into m. It never aliases raw.
 func (o decoding) merge(raw []byte, m proto.Message) error {
+	_, err := o.decode(raw, m)
+	return err
+}
+
+// decode is like merge; see UnmarshalStored for allKnown.
+func (o decoding) decode(raw []byte, m proto.Message) (allKnown bool, _ error) {
 	runtime := proto.UnmarshalOptions{Merge: true, DiscardUnknown: o.discardUnknown}
 	t, base := typeOf(m), valueOf(m).pointer
 	if t == nil || t.layout == nil || base == nil {
-		return runtime.Unmarshal(raw, m)
+		return false, runtime.Unmarshal(raw, m)
 	}
 	d := decoder{decoding: o, input: raw}
 	valid := d.message(t.layout, base, raw, protowire.DefaultRecursionLimit)
 	if valid && (!d.sawForeign || proto.CheckInitialized(m) == nil) {
-		return nil
+		return !d.sawUnknown && !d.sawForeign, nil
 	}
 	// The runtime words the error. It also decides about required fields, which it does not check in every oneof.
 	err := runtime.Unmarshal(raw, m.ProtoReflect().New().Interface())
 	if err == nil && !valid {
-		return errors.New("codec: the decoder has refused a valid message")
+		return false, errors.New("codec: the decoder has refused a valid message")
 	}
-	return err
+	return false, err
 }
 
 // A decoder writes the fields of a message to the places that its layout names. It accepts exactly what the runtime
@@ -56,6 +62,7 @@ type decoder struct {
 	decoding
 	// sawForeign is set if the runtime has decoded a nested message, which may lack a required field.
 	sawForeign bool
+	sawUnknown bool
 	// input is the whole encoding. copied is a copy of a part of it, which starts at the offset copiedAt.
 	input    []byte
 	copied   string
@@ -181,6 +188,7 @@ func (d *decoder) tag(l *layout, base unsafe.Pointer, b []byte, depth int) (*mem
 	if size < 0 {
 		return nil, -1
 	}
+	d.sawUnknown = true
 	if !d.discardUnknown && !l.mapEntry {
 		unknown := (*[]byte)(unsafe.Add(base, l.unknown))
 		*unknown = append(protowire.AppendTag(*unknown, number, wire), b[n:n+size]...)
