@@ -132,14 +132,6 @@ func (c *Command) Execute(call *modelapi.Call, out *modelapi.Effect) (abort *txn
 	return nil
 }
 
-// open decodes a working copy, unless an earlier call has left it decoded.
-func (s *Concern) open(w *modelapi.Copy, key string) (err *txn.Error) {
-	if w.Decoded == nil {
-		w.Decoded, err = s.decode(w.Current, key)
-	}
-	return err
-}
-
 // readForEdit returns the result of txnctx.CommandEdit.
 func (s *Concern) readForEdit(c *Command, call *modelapi.Call, p *permit) ([]byte, error) {
 	w := call.Instance

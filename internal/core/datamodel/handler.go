@@ -23,7 +23,7 @@ func (s *Concern) call(
 	ctx *concern.Context, v *rkcyv1.Visit, c *Command, w *modelapi.Copy, instance proto.Message, payload []byte,
 ) (after, result proto.Message, err error) {
 	stored := w.Current
-	// If an earlier call of this transaction has encoded the value, it has found out already that there are no unknown fields.
+	// Decoding or encoding the value has usually shown already that there are no unknown fields.
 	needsScan := instance != nil && !c.readOnly && !bytes.Equal(stored.GetValue(), w.WithoutUnknown)
 	mayHaveUnknown := needsScan && codec.ScanAs(instance, stored.GetValue()).Unknown()
 	var unknown protoreflect.RawFields

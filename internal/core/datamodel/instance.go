@@ -13,14 +13,26 @@ import (
 
 // decode unmarshals an instance. It returns nil if the instance does not exist.
 func (s *Concern) decode(base *rkcyv1.Instance, key string) (proto.Message, *txn.Error) {
-	if base.GetVersion() == 0 {
-		return nil, nil // nil means that the instance does not exist
+	w := modelapi.Copy{Current: base}
+	err := s.open(&w, key)
+	return w.Decoded, err
+}
+
+// open decodes a working copy, unless an earlier call has left it decoded. Decoded stays nil if the instance does not exist.
+func (s *Concern) open(w *modelapi.Copy, key string) *txn.Error {
+	if w.Decoded != nil || w.Current.GetVersion() == 0 {
+		return nil
 	}
-	m := s.Definition.New()
-	if err := codec.UnmarshalNew(base.GetValue(), m); err != nil {
-		return nil, txn.Errorf(errcode.DataLoss, "the stored %s %q cannot be decoded: %w", s.Definition.Name, key, err)
+	m, value := s.Definition.New(), w.Current.GetValue()
+	allKnown, err := codec.UnmarshalStored(value, m)
+	if err != nil {
+		return txn.Errorf(errcode.DataLoss, "the stored %s %q cannot be decoded: %w", s.Definition.Name, key, err)
 	}
-	return m, nil
+	w.Decoded = m
+	if allKnown {
+		w.WithoutUnknown = value
+	}
+	return nil
 }
 
 // encode validates the instance that a call is to store, and returns its encoding, or nil if instance is nil. unknown

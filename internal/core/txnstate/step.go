@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
@@ -127,14 +128,7 @@ func checkStep(out *rkcyv1.Step, s *txn.Step, saga bool) error {
 }
 
 // isValidName is utf8.ValidString, which costs several times as much for the short or empty ASCII names of every call.
-func isValidName(name string) bool {
-	for i := range len(name) {
-		if name[i] >= utf8.RuneSelf {
-			return utf8.ValidString(name)
-		}
-	}
-	return true
-}
+func isValidName(name string) bool { return name == "" || codec.IsPlainText(name) || utf8.ValidString(name) }
 
 func (a *Arena) encodePayload(m proto.Message, keepUnknown bool) (encoded proto.Message, raw []byte, _ error) {
 	switch special := m.(type) {
