@@ -128,7 +128,9 @@ func checkStep(out *rkcyv1.Step, s *txn.Step, saga bool) error {
 }
 
 // isValidName is utf8.ValidString, which costs several times as much for the short or empty ASCII names of every call.
-func isValidName(name string) bool { return name == "" || codec.IsPlainText(name) || utf8.ValidString(name) }
+func isValidName(name string) bool {
+	return name == "" || codec.IsPlainText(name) || utf8.ValidString(name)
+}
 
 func (a *Arena) encodePayload(m proto.Message, keepUnknown bool) (encoded proto.Message, raw []byte, _ error) {
 	switch special := m.(type) {
