@@ -70,22 +70,27 @@ func (c *Client) attemptShared(ctx context.Context, conn *grpc.ClientConn, r *re
 	var room [8]frame.Field
 	header, fits := r.envelopeHeader(room[:0])
 	timeout := min(time.Until(r.deadline), frame.MaxTimeout)
-	if r.plain || !isRequest || !isResponse || !fits || timeout <= 0 || ctx.Err() != nil || codec.Size(in) > largeBytes {
+	if r.plain || !isRequest || !isResponse || !fits || timeout <= 0 || ctx.Err() != nil {
 		return nil, nil
 	}
-	s := c.sharedOn(conn, header)
 	w, _ := c.waiters.Get().(*waiter)
 	defer c.waiters.Put(w)
 	var err error
 	w.body, err = codec.Append(w.body[:0], in)
-	if err != nil {
+	if err != nil || len(w.body) > largeBytes {
+		w.body = nil // the pool must not keep a large buffer
 		return nil, nil
 	}
+	w.deadline = r.deadline
+	if _, has := ctx.Deadline(); has {
+		w.deadline = time.Time{}
+	}
+	s := c.sharedOn(conn, header)
 	id, err := s.send(&frame.Request{Method: r.method, Key: r.key, Header: header, Timeout: timeout, Body: w.body}, w)
 	if id == 0 {
 		return nil, err
 	}
-	response, err := s.wait(ctx, r.deadline, id, w)
+	response, err := s.wait(ctx, id, w)
 	if err != nil {
 		r.plain = true // this call, or another, may break the next stream too
 		return s, err

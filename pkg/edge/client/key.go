@@ -4,10 +4,10 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/binary"
+	"encoding/hex"
 	"strings"
 	"time"
 
-	"github.com/google/uuid"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -22,16 +22,26 @@ import (
 // attempt. The key is a UUIDv7 that is dated by the edge's clock, so NewIdempotencyKey may have to ask an edge. Its
 // suffix declares that it is random, which makes a retry safe even if the caller's credentials have changed.
 func (c *Client) NewIdempotencyKey(ctx context.Context) (string, error) {
-	now, err := c.edgeTime(ctx)
+	return c.newKey(ctx, time.Now())
+}
+
+// newKey is NewIdempotencyKey for a caller that has just read the local clock.
+func (c *Client) newKey(ctx context.Context, local time.Time) (string, error) {
+	now, err := c.edgeTime(ctx, local)
 	if err != nil {
 		return "", err
 	}
-	var id uuid.UUID
+	var id [16]byte
 	_, _ = rand.Read(id[6:])  // never fails
 	id[8] = id[8]&0x3f | 0x80 // the variant
 	binary.BigEndian.PutUint64(id[:], uint64(now.UnixMilli())<<16|0x7000|uint64(id[6]&0x0f)<<8|uint64(id[7]))
 	tag, _ := ctx.Value(tagKey{}).(string)
-	return tag + id.String() + txnctx.RandomKeySuffix, nil
+	var room [64]byte
+	key := append(room[:0], tag...)
+	for _, group := range [...][]byte{id[:4], id[4:6], id[6:8], id[8:10]} {
+		key = append(hex.AppendEncode(key, group), '-')
+	}
+	return string(append(hex.AppendEncode(key, id[10:]), txnctx.RandomKeySuffix...)), nil
 }
 
 // WithIdempotencyKey returns a context for one request with the given idempotency key, and for its retries.
@@ -55,9 +65,8 @@ func (s *skew) holds(now time.Time) bool {
 	return age < time.Hour && (wallAge-age).Abs() < time.Second
 }
 
-// edgeTime returns the current time by the edges' clock.
-func (c *Client) edgeTime(ctx context.Context) (time.Time, error) {
-	asked := time.Now()
+// edgeTime returns the current time by the edges' clock. asked is that by the local one.
+func (c *Client) edgeTime(ctx context.Context, asked time.Time) (time.Time, error) {
 	if s := c.skew.Load(); s != nil && s.holds(asked) {
 		return asked.Add(s.ahead), nil
 	}

@@ -79,14 +79,17 @@ func IsRecorded(err error) bool { return outcome.IsRecorded(status.Convert(err))
 // effect, it returns an *UnknownOutcomeError. If it learns only that the request did, it returns a *CommittedError. The
 // only supported call option is grpc.Header.
 func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
-	r := &request{method: method, in: args, out: reply, writes: !httprule.IsReadOnlyCall(method)}
+	r := &request{method: method, in: args, out: reply, writes: !httprule.IsReadOnlyCall(method), began: time.Now()}
+	r.wantsHeader = slices.ContainsFunc(opts, func(o grpc.CallOption) bool {
+		_, ok := o.(grpc.HeaderCallOption)
+		return ok
+	})
+	err := c.send(ctx, r)
 	for _, o := range opts {
 		if h, ok := o.(grpc.HeaderCallOption); ok {
-			r.wantsHeader = true
-			defer func() { *h.HeaderAddr = r.header }()
+			*h.HeaderAddr = r.header
 		}
 	}
-	err := c.send(ctx, r)
 	if err == nil {
 		return nil
 	}
@@ -105,6 +108,7 @@ type request struct {
 	in, out     any
 	writes      bool // it has side effects
 	wantsHeader bool
+	began       time.Time
 	deadline    time.Time
 	key         string      // its idempotency key, if the method honors keys
 	metadata    metadata.MD // without that key
@@ -125,7 +129,7 @@ func (c *Client) send(ctx context.Context, r *request) error {
 	var has bool
 	r.deadline, has = ctx.Deadline()
 	if !has {
-		r.deadline = time.Now().Add(c.cfg.Timeout)
+		r.deadline = r.began.Add(c.cfg.Timeout)
 	}
 	if err := c.setKey(ctx, r); err != nil {
 		return err
@@ -159,7 +163,7 @@ func (c *Client) setKey(ctx context.Context, r *request) (err error) {
 	switch {
 	case !r.writes || strings.HasPrefix(strings.TrimPrefix(r.method, "/"), "rkcy."): // the platform's own methods need none
 	case len(keys) == 0:
-		r.key, err = c.NewIdempotencyKey(c.withPartitionKeyOf(ctx, r))
+		r.key, err = c.newKey(c.withPartitionKeyOf(ctx, r), r.began)
 	default:
 		r.key, keys = keys[0], keys[1:]
 		r.plain = !printable(r.key)

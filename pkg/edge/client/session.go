@@ -18,8 +18,10 @@ const sessionLength = 64
 // session holds the IDs of the client's most recent transactions. List sends these IDs with its
 // requests, so that the results reflect the client's own writes.
 type session struct {
-	mu  sync.Mutex
-	ids []string
+	mu sync.Mutex
+	// ids is a ring, whose oldest element is at the index next. It may repeat an ID, so that a write need not search it.
+	ids  [sessionLength]string
+	next int
 }
 
 // addHeader adds the transaction IDs in the given values of the rkcy-txn-id header. Even an error
@@ -38,28 +40,34 @@ func (s *session) addHeader(values ...string) {
 func (s *session) add(id string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if slices.Contains(s.ids, id) {
-		return
-	}
-	s.ids = append(s.ids, id)
-	if len(s.ids) > sessionLength {
-		s.ids = slices.Delete(s.ids, 0, 1)
-	}
+	s.ids[s.next] = id
+	s.next = (s.next + 1) % sessionLength
 }
 
 // Session returns the IDs of the client's most recent transactions, at most 64. Pass them to
 // another client's Join to let it list this client's writes.
-func (c *Client) Session() []string {
-	c.session.mu.Lock()
-	defer c.session.mu.Unlock()
-	return slices.Clone(c.session.ids)
+func (c *Client) Session() (ids []string) {
+	s := &c.session
+	s.mu.Lock()
+	ring := slices.Concat(s.ids[s.next:], s.ids[:s.next])
+	s.mu.Unlock()
+	for _, id := range ring {
+		if id != "" && !slices.Contains(ids, id) {
+			ids = append(ids, id)
+		}
+	}
+	return ids
 }
 
 // Join adds transaction IDs, as returned by another client's Session method, to this client's session, so that its
 // later lists reflect those transactions.
 func (c *Client) Join(ids ...string) {
+	known := c.Session() // an ID that comes again must not displace a later one
 	for _, id := range ids {
-		c.session.add(id)
+		if !slices.Contains(known, id) {
+			known = append(known, id)
+			c.session.add(id)
+		}
 	}
 }
 

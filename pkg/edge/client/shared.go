@@ -56,23 +56,22 @@ type shared struct {
 	spare    []byte          // the buffer of a frame that has been sent
 
 	silentTicks int // see tick
+	// expiry calls expire at expiresAt, unless that is zero. A timer for each call would double the cost of its wait.
+	expiry    *time.Timer
+	expiresAt time.Time
 }
 
 // waiter is what a call needs to wait on a stream. Calls reuse waiters.
 type waiter struct {
 	done     chan struct{} // receives one value, from whoever removes the waiter from shared.waiting
-	response frame.Encoded // nil if the stream has broken
+	response frame.Encoded // nil if the call has ended without one
 	broken   error
-	timer    *time.Timer
-	body     []byte // the encoded request
-	item     []byte // the encoded envelope
+	deadline time.Time // zero if the context of the call has it
+	body     []byte    // the encoded request
+	item     []byte    // the encoded envelope
 }
 
-func newWaiter() *waiter {
-	w := &waiter{done: make(chan struct{}, 1), timer: time.NewTimer(time.Hour)}
-	w.timer.Stop()
-	return w
-}
+func newWaiter() *waiter { return &waiter{done: make(chan struct{}, 1)} }
 
 // errOverloaded rejects a call that would exceed the edge's limit for a stream. Sending it anyway would only lengthen the
 // queue in which it waits for the same answer.
@@ -106,6 +105,7 @@ func (s *shared) send(r *frame.Request, w *waiter) (uint64, error) {
 		return 0, nil
 	}
 	s.waiting[s.lastID] = w
+	s.expireAt(w.deadline)
 	s.queue(w.item)
 	return s.lastID, nil
 }
@@ -137,44 +137,61 @@ func (s *shared) queue(item []byte) {
 	s.items++
 }
 
-// wait returns the response to a call, or the status of gRPC for a call that has none. ctx may lack the deadline.
-func (s *shared) wait(ctx context.Context, deadline time.Time, id uint64, w *waiter) (frame.Encoded, error) {
-	var expired <-chan time.Time
-	if _, has := ctx.Deadline(); !has {
-		w.timer.Reset(time.Until(deadline))
-		defer w.timer.Stop()
-		expired = w.timer.C
-	}
-	var cause error
+// wait returns the response to a call, or the status of gRPC for a call that has none.
+func (s *shared) wait(ctx context.Context, id uint64, w *waiter) (frame.Encoded, error) {
 	select {
 	case <-w.done:
 	case <-ctx.Done():
-		cause = ctx.Err()
-	case <-expired:
-		cause = context.DeadlineExceeded
-	}
-	if cause != nil {
-		if s.abandon(id) {
-			return nil, status.FromContextError(cause).Err()
-		}
-		<-w.done // the reader is about to deliver the result
+		s.mu.Lock()
+		s.abandon(id, ctx.Err())
+		s.mu.Unlock()
+		<-w.done
 	}
 	response, err := w.response, w.broken
 	w.response, w.broken = nil, nil
 	return response, err
 }
 
-// abandon cancels a call at the edge. It returns false if the call has already ended.
-func (s *shared) abandon(id uint64) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.waiting[id] == nil {
-		return false
+// abandon ends a call with the error of a context, and cancels it at the edge, unless it has ended. s.mu must be held.
+func (s *shared) abandon(id uint64, cause error) {
+	w := s.waiting[id]
+	if w == nil {
+		return
 	}
 	delete(s.waiting, id)
 	s.queue(frame.AppendCancel(nil, strconv.FormatUint(id, idBase)))
 	s.endIfUnused()
-	return true
+	w.broken = status.FromContextError(cause).Err()
+	w.done <- struct{}{}
+}
+
+// expireAt makes expire run by the given deadline, unless that is zero. s.mu must be held.
+func (s *shared) expireAt(deadline time.Time) {
+	if deadline.IsZero() || !s.expiresAt.IsZero() && !deadline.Before(s.expiresAt) {
+		return
+	}
+	s.expiresAt = deadline
+	wait := max(time.Until(deadline), time.Millisecond) // in an outage, one sweep ends many calls
+	if s.expiry == nil {
+		s.expiry = time.AfterFunc(wait, s.expire)
+		return
+	}
+	s.expiry.Reset(wait)
+}
+
+// expire ends the calls whose deadline has passed.
+func (s *shared) expire() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.expiresAt = time.Time{}
+	now := time.Now()
+	for id, w := range s.waiting {
+		if w.deadline.IsZero() || w.deadline.After(now) {
+			s.expireAt(w.deadline)
+		} else {
+			s.abandon(id, context.DeadlineExceeded)
+		}
+	}
 }
 
 // avoid makes further calls of a method bypass the stream.
@@ -226,6 +243,9 @@ func (s *shared) stop(broken error) {
 func (s *shared) endIfUnused() {
 	if !s.open && len(s.waiting) == 0 {
 		s.end()
+		if s.expiry != nil {
+			s.expiry.Stop()
+		}
 	}
 }
 

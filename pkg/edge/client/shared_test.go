@@ -261,7 +261,7 @@ func BenchmarkCall(b *testing.B) {
 	b.SetParallelism(256)
 	b.RunParallel(func(pb *testing.PB) {
 		for pb.Next() {
-			if _, err := create(context.Background(), c, "p"); err != nil {
+			if _, err := create(b.Context(), c, "p"); err != nil {
 				b.Error(err)
 			}
 		}
@@ -355,7 +355,7 @@ func TestAllocationsOfSharedCall(t *testing.T) {
 		running.Wait()
 	})
 	n /= callers * each
-	if n > 40 {
+	if n > 30 {
 		t.Errorf("%.1f allocations per call", n)
 	}
 }
