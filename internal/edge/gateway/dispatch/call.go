@@ -112,7 +112,7 @@ func (c *Calls) advance(r *RequestCtx, on goroutine) (queued *txnsubmit.Client) 
 		}
 		switch {
 		case st == mustWait:
-			r.detached = true
+			r.reusable = false
 			go func() { flush(c.advance(r, own)) }()
 			return nil
 		case st == submitted:
@@ -204,9 +204,14 @@ func (c *Calls) finish(r *RequestCtx, st *status.Status) {
 	c.Access.call(r)
 	c.hooks.after(r)
 	r.reservation.Release()
-	if r.finished != nil {
+	switch {
+	case r.finished != nil:
 		close(r.finished)
-	} else if r.Conn.done != nil {
+	case r.Conn.done != nil:
 		r.Conn.done(r)
+		if r.reusable && r.txn.Reusable() {
+			r.Response = nil // nothing counts its memory any more
+			r.Conn.spare.Put(r)
+		}
 	}
 }

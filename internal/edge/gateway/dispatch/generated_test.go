@@ -446,6 +446,38 @@ func TestFastPathAllocations(t *testing.T) {
 	}
 }
 
+// The queue reports on a transaction after its call has finished, and the same memory has become another call.
+func TestLateReceiptSparesTheCallThatReusesItsMemory(t *testing.T) {
+	b := newBench(t)
+	finished := make(chan codes.Code, 1)
+	b.conn.done = func(r *RequestCtx) { finished <- r.Status.Code() }
+	start := func() (*RequestCtx, txnsubmit.Receipt) {
+		r := b.conn.NewRequest()
+		r.Method = tradeMethod
+		b.Call(b.conn, r)
+		return r, b.receipts[:1][0]
+	}
+	for range 100 { // a sync.Pool may drop what it gets
+		first, receipt := start()
+		first.Cancel()
+		<-finished
+		first.Cancel()
+		second, _ := start()
+		receipt.Sent(txn.Errorf(errcode.Unavailable, "no broker"))
+		if len(finished) > 0 {
+			t.Fatalf("the second call has ended with %v", <-finished)
+		}
+		second.Cancel()
+		if code := <-finished; code != codes.Canceled {
+			t.Fatalf("got %v, want Canceled", code)
+		}
+		if second == first {
+			return
+		}
+	}
+	t.Error("no call was reused")
+}
+
 // In a frame, a response without a body means the end of a subscription.
 func TestEmptyResponseHasBody(t *testing.T) {
 	b := newBench(t)

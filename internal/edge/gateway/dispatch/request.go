@@ -63,6 +63,19 @@ type ConnCtx struct {
 	tunneled bool
 	// done, if not nil, is called once with each finished call, on any goroutine. It must not block.
 	done func(*RequestCtx)
+	// spare has finished calls for NewRequest. It belongs to one connection, so that a late Cancel cannot hit another's call.
+	spare sync.Pool
+}
+
+// NewRequest returns an empty call, whose memory may have been another's. The transport must not use it after done has
+// returned, except to cancel it. One goroutine must make all calls of NewRequest, Call and Cancel for the connection.
+func (c *ConnCtx) NewRequest() *RequestCtx {
+	r, ok := c.spare.Get().(*RequestCtx)
+	if !ok {
+		r = new(RequestCtx)
+	}
+	*r = RequestCtx{reusable: true}
+	return r
 }
 
 // RemoteConn returns the connection of the gRPC call with the context ctx.
@@ -155,7 +168,7 @@ func (c *ConnCtx) header(name string) []string {
 type Field = frame.Field
 
 // RequestCtx is one call. A protocol fills in the request, and reads the results once the call has finished. It must
-// not copy or reuse a RequestCtx.
+// not copy a RequestCtx, and can reuse one only through ConnCtx.NewRequest.
 type RequestCtx struct {
 	// Tag is for the protocol.
 	Tag any
@@ -187,8 +200,8 @@ type RequestCtx struct {
 	stage stage
 	// wrapped is true if the method runs like one of gRPC: on a goroutine, with a context and decoded messages.
 	wrapped bool
-	// detached is true once the call has had a goroutine of its own.
-	detached bool
+	// reusable is true if the call comes from NewRequest, and has never had a goroutine, which might still refer to it.
+	reusable bool
 	// unread, if not nil, is the gRPC call from which to read Body once the call is admitted.
 	unread  grpc.ServerStream
 	options requestOptions

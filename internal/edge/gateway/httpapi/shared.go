@@ -30,8 +30,9 @@ func (s *Sockets) muxConfig(conn *dispatch.ConnCtx, takeSubscription func(*mux.C
 			if takeSubscription != nil && takeSubscription(call) {
 				continue
 			}
-			r := &dispatch.RequestCtx{Tag: call, Method: call.Method, Body: call.Body, Key: call.Key, Header: call.Header,
-				Timeout: call.Timeout}
+			r := conn.NewRequest()
+			r.Tag, r.Method, r.Body = call, call.Method, call.Body
+			r.Key, r.Header, r.Timeout = call.Key, call.Header, call.Timeout
 			if call.Accepted {
 				r.Submitted = func(id txn.ID) { call.Accept(id.String()) }
 			}
