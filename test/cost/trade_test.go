@@ -44,18 +44,18 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// The limits for one trade. They include the storage worker and the history. A trade allocates 9,600 to 10,400 bytes,
+// The limits for one trade. They include the storage worker and the history. A trade allocates 8,200 to 9,000 bytes,
 // depending on how often the timing of the batches makes their buffers grow.
 const (
-	maxAllocations = 80
-	maxHeapBytes   = 11 << 10
+	maxAllocations = 66
+	maxHeapBytes   = 9500
 	maxKafkaBytes  = 650
 )
 
 // The limits for one trade through an interceptor, which turns off the fast path.
 const (
-	maxInterceptedAllocations = 180
-	maxInterceptedHeapBytes   = 17 << 10
+	maxInterceptedAllocations = 135
+	maxInterceptedHeapBytes   = 15500
 )
 
 const (
