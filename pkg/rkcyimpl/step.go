@@ -46,9 +46,9 @@ func (t asCaller) Call(s txn.Step) txn.RawFuture {
 
 // Trusted returns a Tx whose calls may change the instances of other users; see txn.TypedStep.Trusted.
 func Trusted(tx txn.Tx) txn.Tx {
-	// The platform's own Tx can do this without allocating. A Tx that wraps it must still see every call.
-	if own, ok := tx.(interface{ Trusted() txn.Tx }); ok {
-		return own.Trusted()
+	// The platform's own Tx has the memory for its wrapper, which saves an allocation.
+	if own, ok := tx.(interface{ Wrapper() *struct{ txn.Tx } }); ok {
+		return (*trusted)(own.Wrapper())
 	}
 	return trusted{tx}
 }

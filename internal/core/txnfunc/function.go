@@ -186,7 +186,7 @@ func (s Set) runSaga(t *tx) Outcome {
 }
 
 func (s Set) run(t *tx) (out Outcome) {
-	t.nowMs = t.startMs
+	t.nowMs, t.wrapper.Tx = t.startMs, t
 	name := t.call.GetFunction()
 	f := s.Find(name)
 	switch {

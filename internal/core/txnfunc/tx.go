@@ -98,7 +98,12 @@ type tx struct {
 	hostPanic any
 
 	owner owner
+	// wrapper holds the tx itself.
+	wrapper struct{ txn.Tx }
 }
+
+// Wrapper lets rkcyimpl.Trusted wrap t without an allocation.
+func (t *tx) Wrapper() *struct{ txn.Tx } { return &t.wrapper }
 
 // generator is the state of NewKey and Rand.
 type generator struct {
