@@ -28,6 +28,7 @@ func (c *Command) ReturnsStored(s *rkcyv1.Step) bool {
 // Execute implements modelapi.Command. It checks the caller's rights and the precondition, and then runs the command.
 func (c *Command) Execute(call *modelapi.Call, out *modelapi.Effect) (abort *txn.Error) {
 	s, v, step, w := c.concern, call.Visit, call.Step, call.Instance
+	call.Timer = nil
 	if w.Current.GetVersion() == 0 { // the key of an existing instance has been checked already
 		if err := s.rule.CheckKey(step.GetKey()); err != nil {
 			*out = modelapi.Effect{Err: err}
@@ -39,7 +40,7 @@ func (c *Command) Execute(call *modelapi.Call, out *modelapi.Effect) (abort *txn
 	}
 	// When an added step runs depends on where the instances are, so it ignores the transaction's own changes.
 	if c.Name == txnstate.CommandAuthorize {
-		return s.authorize(v, step, w.Committed).apply(call, out)
+		return s.authorize(call, step, w.Committed).apply(call, out)
 	}
 	if call.Indexes != nil {
 		if abort = checkPhases(c, call); abort != nil {

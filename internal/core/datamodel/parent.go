@@ -38,10 +38,14 @@ func (s *Concern) mustSeeParent(call *modelapi.Call, parent string) bool {
 
 // errHidden returns the error of a step whose instance is missing, or hidden from its caller.
 func (s *Concern) errHidden(step *rkcyv1.Step) error {
-	err := s.missing(step.GetKey())
 	if step.GetOwner() == "" {
-		return err
+		return s.missing(step.GetKey())
 	}
-	return txn.Errorf(errcode.NotFound, "%s%s", txn.AsError(err).Message, staffnote.ForDevelopers(
+	return s.seemsMissing(step.GetKey(), staffnote.ForDevelopers(
 		"an end user can refer only to a parent that it sees; if that is not required, add Trusted() to each call that writes the child"))
+}
+
+// seemsMissing returns the error of a missing instance, with a note from package staffnote.
+func (s *Concern) seemsMissing(key, note string) *txn.Error {
+	return txn.Errorf(errcode.NotFound, "%s%s", txn.AsError(s.missing(key)).Message, note)
 }

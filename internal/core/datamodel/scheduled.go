@@ -109,7 +109,11 @@ func claim(call *modelapi.Call, out *modelapi.Effect) error {
 	return nil
 }
 
+// decodeSchedule returns the payload of a call that sets or cancels a timer. The write rule and the command share it.
 func decodeSchedule(call *modelapi.Call) (*rkcyv1.SchedulePayload, error) {
+	if call.Timer != nil {
+		return call.Timer, nil
+	}
 	in, command := &rkcyv1.SchedulePayload{}, call.Step.GetCommand()
 	if err := decodePayload(call.Step.GetPayload(), "payload", command, in); err != nil {
 		return nil, err
@@ -117,6 +121,7 @@ func decodeSchedule(call *modelapi.Call) (*rkcyv1.SchedulePayload, error) {
 	if err := txnlimit.CheckKey(in.GetName()); err != nil && (in.GetName() != "" || command == txn.CommandCancel) {
 		return nil, txn.Errorf(errcode.InvalidArgument, "the name of a scheduled call must be a valid key: %w", err)
 	}
+	call.Timer = in
 	return in, nil
 }
 

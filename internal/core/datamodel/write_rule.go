@@ -105,7 +105,7 @@ func (s *Concern) refuse(caller txn.Caller, step *rkcyv1.Step, instance proto.Me
 	case s.rule.MayWrite(caller, level):
 		return nil
 	case level == access.None: // any other error would reveal that the hidden instance exists
-		return txn.Errorf(errcode.NotFound, "%s%s", txn.AsError(s.missing(step.GetKey())).Message, remedy(step))
+		return s.seemsMissing(step.GetKey(), remedy(step))
 	}
 	return txn.Errorf(errcode.PermissionDenied, "the caller may not change %s %q%s", s.Definition.Name, step.GetKey(), remedy(step))
 }

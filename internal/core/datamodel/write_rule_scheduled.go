@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
@@ -21,7 +23,7 @@ func (s *Concern) checkTimers(call *modelapi.Call) verdict {
 	if last.GetVersion() == 0 { // the transaction may have deleted it
 		last = w.Committed
 	}
-	instance, err := s.decode(last, step.GetKey())
+	instance, err := s.view(w, last, step.GetKey())
 	if err != nil {
 		return verdict{refusal: err}
 	}
@@ -29,6 +31,15 @@ func (s *Concern) checkTimers(call *modelapi.Call) verdict {
 		return s.checkCurrent(v, step, instance)
 	}
 	return verdict{refusal: checkOrphanedTimer(call)}
+}
+
+// view returns the committed or the current state of a working copy as a message, which the caller must not modify.
+func (s *Concern) view(w *modelapi.Copy, state *rkcyv1.Instance, key string) (proto.Message, *txn.Error) {
+	if state != w.Current {
+		return s.decode(state, key)
+	}
+	err := s.open(w, key)
+	return w.Decoded, err
 }
 
 // checkOrphanedTimer returns an error if a step would replace or cancel another caller's timer, whose instance does not exist.
@@ -83,14 +94,15 @@ func (s *Concern) checkScheduled(call *modelapi.Call) (added *rkcyv1.Step, _ ver
 		Owner: txnstate.OwnerOf(s.Definition.Name, call.Step.GetKey()),
 	}
 	if txnstate.SameInstance(command, call.Step) {
-		return nil, s.authorize(call.Visit, check, call.Instance.Current)
+		return nil, s.authorize(call, check, call.Instance.Current)
 	}
 	return check, verdict{}
 }
 
-// authorize runs a step of txnstate.CommandAuthorize against a state of its instance.
-func (s *Concern) authorize(v *rkcyv1.Visit, step *rkcyv1.Step, stored *rkcyv1.Instance) verdict {
-	instance, err := s.decode(stored, step.GetKey())
+// authorize runs a step of txnstate.CommandAuthorize against a state of the call's instance.
+func (s *Concern) authorize(call *modelapi.Call, step *rkcyv1.Step, stored *rkcyv1.Instance) verdict {
+	v := call.Visit
+	instance, err := s.view(call.Instance, stored, step.GetKey())
 	if err != nil {
 		return verdict{refusal: err}
 	}

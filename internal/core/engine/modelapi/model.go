@@ -64,6 +64,8 @@ type Call struct {
 	Limits  Limits
 	// Arena provides the memory for the Effect.
 	Arena *txnstate.Arena
+	// Timer belongs to the model, which keeps the decoded payload of a Step that sets or cancels a timer here.
+	Timer *rkcyv1.SchedulePayload
 }
 
 // Indexes describes the indexes and unique fields that are not active; see docs/design/indexes.md#adding-and-dropping-indexes. It is
