@@ -151,7 +151,8 @@ func (r *chainRig) measure(n int) chainCost {
 }
 
 func TestCostOfMissesIsLinear(t *testing.T) {
-	for command, most := range map[string]chainCost{txn.CommandRead: {60, 1.2, 45}, "Touch": {160, 1.2, 60}} {
+	newChainRig(t, false, "Touch", 10).run() // the first use of each kind of record allocates
+	for command, most := range map[string]chainCost{txn.CommandRead: {20, 1.2, 32}, "Touch": {130, 1.2, 45}} {
 		for _, n := range []int{100, 1000} {
 			r := newChainRig(t, false, command, n)
 			r.warm() // so that the engine has its reusable memory
@@ -167,7 +168,7 @@ func TestCostOfMissesIsLinear(t *testing.T) {
 }
 
 func TestCostOfSagaIsLinear(t *testing.T) {
-	most := chainCost{200, 1.5, 40}
+	most := chainCost{130, 1.4, 32}
 	for _, n := range []int{30, 1000} {
 		r := newChainRig(t, true, "Touch", n)
 		r.warm()
@@ -179,34 +180,40 @@ func TestCostOfSagaIsLinear(t *testing.T) {
 	}
 }
 
-// BenchmarkChain measures the work of an engine per call of a function that waits for each result.
+// BenchmarkChain measures the work of an engine per call of a function that waits for each result. A replayed function
+// is never kept in memory.
 func BenchmarkChain(b *testing.B) {
 	for _, c := range []struct {
-		name, command string
-		n             int
-	}{
-		{"warm", txn.CommandRead, 1000}, {"cold", txn.CommandRead, 100}, {"cold", txn.CommandRead, 1000},
-		{"saga", "Touch", 30}, {"saga", "Touch", 1000},
-	} {
-		b.Run(fmt.Sprint(c.name, c.n), func(b *testing.B) {
-			r := newChainRig(b, c.name == "saga", c.command, c.n)
-			if c.name == "cold" {
-				r.insert(c.n * b.N)
-			} else {
-				r.warm()
-			}
-			r.journalBytes = 0
-			began := processTime(b)
-			for range b.N {
-				r.run()
-				if c.name == "cold" {
-					r.first += c.n
-				}
-			}
-			b.ReportMetric(float64(processTime(b)-began)/float64(b.N*c.n), "cpu-ns/call")
-			b.ReportMetric(float64(r.journalBytes)/float64(b.N*c.n), "journal-B/call")
-		})
+		name  string
+		sizes []int
+	}{{"cached", []int{1000}}, {"uncached", []int{100, 1000}}, {"saga", []int{30, 1000}}} {
+		for _, n := range c.sizes {
+			b.Run(fmt.Sprint(c.name, n, "/kept"), func(b *testing.B) { benchmarkChain(b, c.name, n, maxReloads) })
+			b.Run(fmt.Sprint(c.name, n, "/replayed"), func(b *testing.B) { benchmarkChain(b, c.name, n, math.MaxUint32) })
+		}
 	}
+}
+
+func benchmarkChain(b *testing.B, kind string, n int, keepAfter uint32) {
+	r := newChainRig(b, false, txn.CommandRead, n)
+	if kind == "saga" {
+		r = newChainRig(b, true, "Touch", n)
+	}
+	r.warm()
+	if kind == "uncached" {
+		r.insert(n * (b.N + 1))
+	}
+	r.engine.env.cfg.keepAfter, r.journalBytes = keepAfter, 0
+	runtime.GC()
+	began := processTime(b)
+	for range b.N {
+		if kind == "uncached" {
+			r.first += n
+		}
+		r.run()
+	}
+	b.ReportMetric(float64(processTime(b)-began)/float64(b.N*n), "cpu-ns/call")
+	b.ReportMetric(float64(r.journalBytes)/float64(b.N*n), "journal-B/call")
 }
 
 func processTime(b *testing.B) time.Duration {

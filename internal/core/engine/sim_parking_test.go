@@ -1,12 +1,6 @@
 package engine
 
-import (
-	"math"
-	"strings"
-	"testing"
-
-	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-)
+import "math"
 
 // The simulation's functions are short, so few would be kept in memory by default. Its engines therefore keep them from
 // the start, after one replay, as in production, or never, like those of release 0.1.0.
@@ -45,23 +39,4 @@ func (cl *simCluster) stopFunctions() {
 func isFirstRun(e *Engine) bool {
 	r := e.executor.runner.pager.run
 	return !r.resumed && (r.parking == nil || r.parking.saved == nil)
-}
-
-// The checks must fail if the instances of a parked run are not reserved.
-func TestSimulationFindsMissingReservations(t *testing.T) {
-	if testing.Short() {
-		t.Skip("a negative control that needs many seeds")
-	}
-	t.Parallel()
-	for seed := uint64(1); seed <= 200; seed++ {
-		_, err := runSeed(t, seed, func(s *sim) {
-			s.runPrograms()
-			s.disable(failpoint.Reservations)
-		})
-		if err != nil && !strings.Contains(err.Error(), "panic") {
-			t.Logf("seed %d: %.300v", seed, err)
-			return
-		}
-	}
-	t.Error("the bug was not detected in 200 seeds")
 }

@@ -416,6 +416,7 @@ func TestSimulationProgramsFind(t *testing.T) {
 		want string
 	}{
 		"missing locks":             {func(s *sim) { s.disable(failpoint.Locks) }, "the model"},
+		"missing reservations":      {func(s *sim) { s.disable(failpoint.Reservations) }, "the model"},
 		"signals that wake no saga": {func(s *sim) { s.programs.wakesOff = true }, "missed a signal"},
 		"sagas whose progress is not saved": {
 			func(s *sim) { s.programs.recoverAt = 399; s.disable(failpoint.SagaProgress) }, "belongs to no",
