@@ -455,10 +455,7 @@ func TestSimulationFinds(t *testing.T) {
 		"responses before messages": func(s *sim) {
 			s.edge.plain, s.edge.readers, s.bugs.earlyResponses, s.bugs.indirect, s.database.fast = true, true, true, true, true
 		},
-		"reads that overtake markers": func(s *sim) {
-			s.edge.plain, s.edge.readers, s.database.fast = true, true, true
-			s.disable(failpoint.MarkerOrder)
-		},
+		"reads that overtake markers":         func(s *sim) { s.pollPositions(); s.disable(failpoint.MarkerOrder) },
 		"retries that overtake markers":       func(s *sim) { s.retryEagerly(); s.bugs.bareOutcomes = true },
 		"cut numbers are not propagated":      func(s *sim) { s.disable(failpoint.CutNumbers) },
 		"sagas whose progress is not saved":   func(s *sim) { s.disable(failpoint.SagaProgress) },
@@ -498,6 +495,21 @@ func TestSimulationFinds(t *testing.T) {
 			}
 			t.Error("the bug was not detected in 1000 seeds")
 		})
+	}
+}
+
+// pollPositions selects a workload in which many position requests meet markers that are in the log.
+func (s *sim) pollPositions() {
+	s.edge.plain, s.edge.polls, s.database.fast = true, true, true
+	s.relays.on, s.env.steadiness = false, 4
+}
+
+func TestSimulationPositions(t *testing.T) {
+	t.Parallel()
+	for seed := uint64(1); seed <= uint64(max(*simSeeds/10, 10)); seed++ {
+		if _, err := runSeed(t, seed, (*sim).pollPositions); err != nil {
+			t.Fatalf("seed %d: %v", seed, err)
+		}
 	}
 }
 

@@ -146,6 +146,8 @@ type sim struct {
 
 // simEdge generates the workload and receives the responses.
 type simEdge struct {
+	// If polls is true, it requests a position at every event.
+	polls bool
 	sim *sim
 	// keys is the number of instances of each Concern.
 	keys int
@@ -897,6 +899,9 @@ func (s *sim) run(events int) {
 		}
 		s.edge.giveUp(false)
 		s.disturb()
+		if s.edge.polls {
+			s.edge.requestPosition()
+		}
 		s.now = s.now.Add(time.Duration(s.rng.IntN(20)) * time.Millisecond)
 		switch n := s.rng.IntN(100); {
 		case n < 30:
