@@ -139,8 +139,8 @@ type attempt struct {
 	visit *rkcyv1.Visit
 	// recorded is set if a checkpoint names the attempt, or is about to.
 	recorded bool
-	// parked is set while the attempt waits for Engine.Resume. origin is then the origin of its visit.
-	parked bool
+	// held is set while the attempt waits for Engine.Resume. origin is then the origin of its visit.
+	held bool
 	origin origin.Origin
 }
 
@@ -242,16 +242,16 @@ func (c *crashTracker) quarantine(s *poisonCandidate) *poisonCandidate {
 }
 
 // beginAttempt is called before the handlers of a visit run. If the visit has had too many attempts, it returns the
-// candidate, which the caller dead-letters. If parked is true, the caller must leave the visit as it is, and
+// candidate, which the caller dead-letters. If held is true, the caller must leave the visit as it is, and
 // Engine.Resume visits it again. Otherwise endAttempt must follow.
-func (c *crashTracker) beginAttempt(p *partition, v *rkcyv1.Visit) (exhausted *poisonCandidate, parked bool) {
+func (c *crashTracker) beginAttempt(p *partition, v *rkcyv1.Visit) (exhausted *poisonCandidate, held bool) {
 	a := &c.attempt
-	if a.parked { // Engine.Resume has come back with the visit, whose attempt is now on record
-		// Nothing may run between parking and resuming, or a crash would be blamed on the wrong visit.
+	if a.held { // Engine.Resume has come back with the visit, whose attempt is now on record
+		// Nothing may run while it is held, or a crash would be blamed on the wrong visit.
 		if a.visit != v || c.env.halted {
 			invariant.Fail(p.tp, "transaction %s runs while the engine is halted", txn.ID(v.GetTxn().GetId()))
 		}
-		a.parked = false
+		a.held = false
 		return nil, false
 	}
 	*a = attempt{part: p, visit: v}
@@ -271,9 +271,9 @@ func (c *crashTracker) beginAttempt(p *partition, v *rkcyv1.Visit) (exhausted *p
 		c.env.halted = true
 	}
 	if c.env.halted { // the handler must not run until the checkpoint is written, or a crash would leave no trace
-		a.parked, a.origin = true, c.out.origin
+		a.held, a.origin = true, c.out.origin
 	}
-	return nil, a.parked
+	return nil, a.held
 }
 
 // watches reports whether the attempts of v's transaction may be recorded. Its runs must then not be parked. A parked run

@@ -60,7 +60,7 @@ func TestEngineHaltsAroundEachRecordedAttempt(t *testing.T) {
 }
 
 // A limit can run out while the checkpoint is written. Refusing the visit then would leave its attempt open.
-func TestParkedVisitRunsDespiteLimits(t *testing.T) {
+func TestHeldVisitRunsDespiteLimits(t *testing.T) {
 	for name, mark := range map[string]func(*rkcyv1.Transaction){
 		"budget": func(t *rkcyv1.Transaction) { t.EndUser = true },
 		"reruns": func(t *rkcyv1.Transaction) { t.Live = rkcyv1.LiveRun_LIVE_RUN_AGAIN },
@@ -75,8 +75,8 @@ func TestParkedVisitRunsDespiteLimits(t *testing.T) {
 			mark(decoded.GetVisit().GetTxn())
 			limited.Value = serialized(proto.Marshal(decoded))
 			s.step(limited, s.request("Append", "a"))
-			if !s.crashes.attempt.parked {
-				t.Fatal("the visit is not parked")
+			if !s.crashes.attempt.held {
+				t.Fatal("the visit is not held")
 			}
 			*throttle = fixedThrottle{wait: time.Second, refusal: txn.Errorf(errcode.ResourceExhausted, "no time for reruns")}
 			for s.Halted() {

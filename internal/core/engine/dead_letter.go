@@ -118,11 +118,11 @@ func (o *output) addDeadLetter(p *partition, letter *rkcyv1.DeadLetter) {
 
 // beginAttempt reports whether the code of a visit may run now. If so, crashTracker.endAttempt must follow.
 func (x *executor) beginAttempt(p *partition, v *rkcyv1.Visit) bool {
-	exhausted, parked := x.crashes.beginAttempt(p, v)
+	exhausted, held := x.crashes.beginAttempt(p, v)
 	if exhausted != nil {
 		x.deadLetterPoison(p, exhausted, v)
 	}
-	return exhausted == nil && !parked
+	return exhausted == nil && !held
 }
 
 // deadLetterPoison dead-letters and rejects a visit that has repeatedly crashed its process, as if

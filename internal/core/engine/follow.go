@@ -47,7 +47,7 @@ func (x *executor) follow(p *partition, next driver.Next) {
 // replay runs the function that chooses the next units of a transaction.
 func (x *executor) replay(p *partition, v *rkcyv1.Visit) {
 	mayRun := x.beginAttempt(p, v)
-	if !mayRun { // it is parked until its attempt is on record, or was dead-lettered
+	if !mayRun { // it is held until its attempt is on record, or was dead-lettered
 		return
 	}
 	function := x.sagas.take(v)

@@ -166,8 +166,8 @@ func (e *Engine) Resume() (declined []*Submission) {
 func (e *Engine) resume() {
 	e.env.halted = false
 	e.crashes.cleared = false
-	// No visit is parked if the engine has halted only to record that a handler has returned.
-	if a := e.crashes.attempt; a.parked {
+	// No visit is held if the engine has halted only to record that a handler has returned.
+	if a := e.crashes.attempt; a.held {
 		e.out.origin = a.origin
 		e.executor.visit(a.part, a.visit)
 	}
@@ -180,7 +180,7 @@ func (e *Engine) resume() {
 	}
 }
 
-// assertResumed asserts that the engine is not halted. A parked visit is in no record, so a crash would lose it.
+// assertResumed asserts that the engine is not halted. A held visit is in no record, so a crash would lose it.
 func (env *environment) assertResumed() {
 	if env.halted {
 		invariant.Fail(env.sorted[0].tp, "the engine has halted, and was not resumed")

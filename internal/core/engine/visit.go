@@ -28,8 +28,8 @@ const (
 // visit continues a transaction whose visit is due, and is not blocked by a lock.
 func (x *executor) visit(p *partition, v *rkcyv1.Visit) {
 	x.out.origin.Follow(v)
-	// A parked visit has passed the limits below. If they refused it now, its attempt would stay open and on record.
-	admitted := x.crashes.attempt.parked
+	// A held visit has passed the limits below. If they refused it now, its attempt would stay open and on record.
+	admitted := x.crashes.attempt.held
 	if err := x.checkRerun(v); err != nil && !admitted {
 		x.fail(p, v, driver.Transient, err)
 		return
@@ -65,7 +65,7 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 		x.forward(p, v)
 		return
 	}
-	// A visit that may have killed earlier owners is parked until its attempt is on record, or else dead-lettered.
+	// A visit that may have killed earlier owners is held until its attempt is on record, or else dead-lettered.
 	mayRun := x.beginAttempt(p, v)
 	if !mayRun {
 		return
