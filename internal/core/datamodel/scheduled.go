@@ -131,9 +131,10 @@ func indexOfCall(call *modelapi.Call, name string) int {
 
 // setCall gives a name to the serialized transaction t, or to no call if t is nil.
 func setCall(call *modelapi.Call, name string, t []byte, out *modelapi.Effect) {
-	out.Calls = slices.Clone(call.Instance.Calls)
+	// Appending leaves the earlier list as it is. A copy for each new name would take quadratic time.
+	out.Calls = call.Instance.Calls
 	if i := indexOfCall(call, name); i >= 0 {
-		out.Calls = slices.Delete(out.Calls, i, i+1)
+		out.Calls = slices.Concat(out.Calls[:i], out.Calls[i+1:])
 	}
 	// The change goes last, because calls with the same time run in the order of this list.
 	out.Calls = append(out.Calls, &rkcyv1.CallChange{Name: name, Txn: t})
