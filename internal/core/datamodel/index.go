@@ -154,12 +154,23 @@ func (s *Concern) listOf(call *modelapi.Call, in proto.Message) (indextree.List,
 		if w == nil {
 			return nil, errUnavailable
 		}
-		if err := s.open(w, key); err != nil {
-			return nil, err
-		}
-		page, _ := w.Decoded.(*rkcyv1.IndexPage)
-		return page.GetEntries(), nil
+		return s.entriesOf(w.Current, key)
 	}}, decodePayload(call.Step.GetPayload(), "payload", call.Step.GetCommand(), in)
+}
+
+// entriesOf returns the field entries of a stored rkcyv1.IndexPage, without a copy. It is nil if the page does not exist.
+func (s *Concern) entriesOf(page *rkcyv1.Instance, key string) (entries []byte, _ error) {
+	const entriesField = 2
+	r := codec.Reader{Rest: page.GetValue()}
+	for r.Next() {
+		if r.Field == entriesField {
+			entries = r.Data
+		}
+	}
+	if r.Err != nil {
+		return nil, txn.Errorf(errcode.DataLoss, "the stored %s %q cannot be decoded: %w", s.Definition.Name, key, r.Err)
+	}
+	return entries, nil
 }
 
 func entryOf(e *rkcyv1.IndexEntry) indextree.Entry {
@@ -182,17 +193,14 @@ func (s *Concern) editList(call *modelapi.Call, out *modelapi.Effect) error {
 		return err
 	}
 	out.Pages = make([]*rkcyv1.Change, 0, max(len(pages)-1, 0))
+	on, page := *call, &rkcyv1.IndexPage{}
 	for _, p := range pages { // the edit has read them all, so they are available
-		on, written := *call, modelapi.Effect{}
+		var written modelapi.Effect
 		on.Instance = pageOf(call, p.Key)
-		page, _ := on.Instance.Decoded.(*rkcyv1.IndexPage)
 		on.Instance.Decoded = nil
 		var value []byte
 		if p.Content != nil {
-			if page == nil {
-				page = &rkcyv1.IndexPage{Value: p.Key}
-			}
-			page.Entries, on.Instance.Decoded = p.Content, page
+			page.Value, page.Entries = p.Key, p.Content
 			value, _, _ = call.Arena.Encode(page) // cannot fail: the key is valid
 		}
 		if err := s.write(&on, value, nil, nil, &written); err != nil {
@@ -286,9 +294,7 @@ func (s *Concern) readAhead(call *modelapi.Call, from, to uint64) {
 			call.Cache.Prefetch(s.Definition.Name, key)
 			return nil, errUnavailable
 		}
-		page := &rkcyv1.IndexPage{}
-		err := codec.Unmarshal(cached.GetValue(), page)
-		return page.GetEntries(), err
+		return s.entriesOf(cached, key)
 	}}
 	entries, _ := list.Slice(from, to) // after an error, these are the entries of the pages in memory
 	for _, e := range entries {

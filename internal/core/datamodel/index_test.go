@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
@@ -34,7 +35,8 @@ func TestScanOfTooManyKeysNamesItsLimit(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	call := &modelapi.Call{Step: &rkcyv1.Step{Key: list.Root, Payload: payload}, Instance: &modelapi.Copy{Decoded: root}}
+	stored := &rkcyv1.Instance{Value: codec.AppendTrusted(nil, root), Version: 1}
+	call := &modelapi.Call{Step: &rkcyv1.Step{Key: list.Root, Payload: payload}, Instance: &modelapi.Copy{Current: stored}}
 	if _, err := new(Concern).scanList(call); err == nil || txn.AsError(err).Details[errdetail.LimitCount] != "16384" {
 		t.Errorf("got %v, want an error with the limit", err)
 	}

@@ -1,8 +1,10 @@
 package engine_test
 
 import (
+	"maps"
 	"math/rand/v2"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -25,9 +27,16 @@ func newOrders() *benchApp {
 	random := rand.New(rand.NewPCG(1, 2))
 	text := func(n int) *string { return new(strings.Repeat("x", n)) }
 	open, pages := pb.NewNewOrderRow(nil).Indexes[0], map[string]proto.Message{}
+	for i := range 2 * logic.Districts {
+		openOrders(pages, open, strconv.Itoa(1+i%2)+"/"+strconv.Itoa(1+i/2))
+	}
 	return &benchApp{
 		concerns: logic.Concerns(), functions: pb.NewTpcc(logic.Service{}).Functions,
-		created: []string{pb.OrderConcern, pb.OrderLineConcern, pb.NewOrderRowConcern, pb.NewOrder(logic.Order{}).Indexes[0].Name},
+		created: []string{
+			pb.OrderConcern, pb.OrderLineConcern, pb.NewOrderRowConcern, pb.NewOrder(logic.Order{}).Indexes[0].Name,
+			open.Name,
+		},
+		keys: map[string][]string{open.Name: slices.Collect(maps.Keys(pages))},
 		row: func(name, key string) proto.Message {
 			switch name {
 			case pb.WarehouseConcern:
@@ -57,9 +66,6 @@ func newOrders() *benchApp {
 					SDist_08: d, SDist_09: d, SDist_10: d,
 				}
 			case open.Name:
-				if root := indextree.RootOf(key); pages[root] == nil {
-					openOrders(pages, open, root)
-				}
 				return pages[key]
 			}
 			return nil
@@ -115,10 +121,10 @@ func TestAllocationBudget(t *testing.T) {
 		warmup, n      int
 		objects, bytes uint64
 	}{
-		"trade": {rpgTrades(0), 5000, 5000, 66, 5 << 10},
-		// Each seat takes five objects: its key, the payload of its read, and the message with its two strings.
-		"seat map":  {seatMaps(), 5, 20, 5300, 600 << 10},
-		"new order": {newOrders(), 500, 500, 1200, 100 << 10},
+		"trade": {rpgTrades(0), 5000, 5000, 50, 5 << 10},
+		// Each seat takes three objects: the payload of its read, its message, and the strings of that.
+		"seat map":  {seatMaps(), 5, 20, 3400, 500 << 10},
+		"new order": {newOrders(), 500, 500, 650, 64 << 10},
 	} {
 		var before, after runtime.MemStats
 		c.app.run(t, c.warmup, c.n, 1, func() { runtime.ReadMemStats(&before) })

@@ -40,8 +40,9 @@ type benchApp struct {
 	functions []txn.Function
 	// row returns a stored instance, or nil.
 	row func(concern, key string) proto.Message
-	// created lists the Concerns whose tables are empty.
+	// created lists the Concerns whose tables are empty, apart from the rows that keys names.
 	created []string
+	keys    map[string][]string
 	// request returns the next transaction.
 	request func() txn.Step
 	// unrecorded submits the requests as an edge submits reads: without an idempotency key.
@@ -105,6 +106,7 @@ func (a *benchApp) scanKeys(e *engine.Engine) {
 	}
 	e.Step(engine.Input{Now: time.Now, TableVersions: tableVersions})
 	for s := e.NextKeyScan(); s != nil; s = e.NextKeyScan() {
+		_ = s.AddKeys(a.keys[s.Concern]) // the cache has no limit
 		e.Step(engine.Input{Now: time.Now, KeyScans: []*engine.KeyScan{s}})
 	}
 }

@@ -2,11 +2,13 @@ package indextree
 
 import "slices"
 
-// A page is split when its items exceed these sizes, and is merged with a neighbor when a removal leaves less than a
-// quarter. A change rewrites one page of each level, so the inner pages are the smaller ones.
+// A page is split when it exceeds one of these limits, and is merged with a neighbor when a removal leaves less than a
+// quarter of both. A change logs one page of each level, so pages are about as small as their overhead allows.
+//
+// The limits are not part of the format. A larger page, as from Fill or from release 0.1.0, is halved by each change.
 const (
-	leafBytes  = 2048
-	innerBytes = 1024
+	maxItems              = 16
+	leafBytes, innerBytes = 2048, 1024
 )
 
 func (n *node) capacity() int {
@@ -14,6 +16,21 @@ func (n *node) capacity() int {
 		return innerBytes
 	}
 	return leafBytes
+}
+
+// len returns the number of items.
+func (n *node) len() (count int) {
+	for it := (item{}); n.read(it.end, &it); {
+		count++
+	}
+	return count
+}
+
+// isSparse reports whether n is to be merged with a neighbor.
+func (n *node) isSparse() bool {
+	// One long bound can fill more than a quarter of an inner page, so the size alone does not show that it has stopped
+	// branching.
+	return len(n.items) < n.capacity()/4 && n.len() < maxItems/4 || n.hasOneChild()
 }
 
 // hasOneChild reports whether n is an inner page that does not branch.
@@ -24,28 +41,33 @@ func (n *node) hasOneChild() bool {
 
 // middle returns the two items between which n is to be split, and the number of entries before the second. That number
 // is 0 unless n is too large, and each half would have an entry or two children.
-func (n *node) middle() (left, right item, count uint64) {
-	if len(n.items) <= n.capacity() {
+func (e *edit) middle(n *node) (left, right item, count uint64) {
+	length := n.len()
+	if length <= maxItems && len(n.items) <= n.capacity() {
 		return left, right, 0
 	}
-	all := make([]item, 0, 128)
-	for it := range n.all() {
-		all = append(all, *it)
-	}
-	half := len(all) / 2
+	half := length / 2
 	// A few long sort keys can exceed the capacity. Such a page stays too large: an inner page with one child would
 	// leave that child without a neighbor to merge with.
 	if half == 0 || half == 1 && n.height > 0 {
 		return left, right, 0
 	}
-	for _, it := range all[:half] {
-		count += it.count
+	// A list that grows at its end, as by time, would leave every leaf half empty.
+	if e.appends && n.height == 0 && length == maxItems+1 && len(n.items) <= leafBytes {
+		half = maxItems
 	}
-	return all[half-1], all[half], count
+	for range half {
+		n.read(left.end, &left)
+		count += left.count
+	}
+	n.read(left.end, &right)
+	return left, right, count
 }
 
 // Insert returns the pages to write in order to add an entry. There are none if the list has the entry.
-func (l List) Insert(e Entry) ([]Page, error) { return (&edit{List: l, entry: e, insert: true}).run() }
+func (l List) Insert(e Entry) ([]Page, error) {
+	return (&edit{List: l, entry: e, insert: true, appends: true}).run()
+}
 
 // Remove returns the pages to write in order to remove an entry. There are none if the list lacks the entry. An empty
 // list has no pages.
@@ -56,6 +78,8 @@ type edit struct {
 	List
 	entry  Entry
 	insert bool
+	// appends is set if the entry is inserted after all others, as far as apply has descended.
+	appends bool
 	// unchanged is set if there is nothing to do.
 	unchanged bool
 	lastPage  uint64
@@ -73,7 +97,7 @@ func (e *edit) run() ([]Page, error) {
 		return nil, err
 	}
 	// The root keeps its key, so the tree grows and shrinks by moving the root's items.
-	if _, _, count := root.middle(); count > 0 {
+	if _, _, count := e.middle(&root); count > 0 {
 		// Treat the root's items as a single child, which store then splits. The two halves are the new root's
 		// children.
 		var whole item
@@ -105,6 +129,7 @@ func (e *edit) run() ([]Page, error) {
 // apply returns n with the change, which may leave it too large or too small. It stores the changed pages below n.
 func (e *edit) apply(n node) (node, error) {
 	it, previous, _ := n.seek(e.entry)
+	e.appends = e.appends && it.end == len(n.items)
 	if n.height == 0 {
 		// it is the zero item if the entry precedes all others. A new entry then goes to offset 0, and otherwise after
 		// it.
@@ -132,9 +157,7 @@ func (e *edit) apply(n node) (node, error) {
 		it.count--
 	}
 	var spare uint64
-	// One long bound can fill more than a quarter of an inner page, so the size alone does not show that it has stopped
-	// branching.
-	if !e.insert && (len(child.items) < child.capacity()/4 || child.hasOneChild()) {
+	if !e.insert && child.isSparse() {
 		if spare, err = e.merge(&n, &child, &it, previous); err != nil {
 			return n, err
 		}
@@ -172,7 +195,7 @@ func (e *edit) merge(parent, child *node, it *item, previous int) (spare uint64,
 // half goes to spare or, if that is 0, to a new page. Otherwise spare is deleted.
 func (e *edit) store(n node, it item, spare uint64) (items []byte, err error) {
 	write := func(page uint64, n node) { e.pages = append(e.pages, Page{pageKey(e.Root, page), n.encode()}) }
-	left, right, count := n.middle()
+	left, right, count := e.middle(&n)
 	if count == 0 {
 		if spare != 0 {
 			write(spare, node{})

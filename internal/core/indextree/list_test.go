@@ -143,7 +143,7 @@ func TestQueueStaysCompact(t *testing.T) {
 			s.edit(at(i-100), false)
 		}
 	}
-	if len(s.pages) > len(s.want)/10 {
+	if len(s.pages) > len(s.want)/(maxItems/4) {
 		t.Errorf("%d entries take %d pages", len(s.want), len(s.pages))
 	}
 }
@@ -171,5 +171,45 @@ func TestRootKeyIsNoOtherPage(t *testing.T) {
 			t.Errorf("the root of %q is %q", value, root)
 		}
 		seen[root] = true
+	}
+}
+
+// Release 0.1.0 has written pages of up to 2 KB, with any number of items.
+func TestLargePagesShrinkAsTheyChange(t *testing.T) {
+	const leaves, perLeaf = 20, 180
+	s, rng := newStored(t), rand.New(rand.NewPCG(1, 2))
+	at := func(i int) Entry { return Entry{Key: fmt.Appendf(nil, "%07d", i)} }
+	root := node{height: 1, lastPage: leaves}
+	for page := range uint64(leaves) {
+		leaf, child := node{}, item{page: page + 1, count: perLeaf}
+		if page > 0 {
+			child.Entry = at(2 * len(s.want))
+		}
+		for range perLeaf {
+			e := at(2 * len(s.want))
+			leaf.items, s.want = appendEntry(leaf.items, e), append(s.want, e)
+		}
+		s.pages[pageKey("r", child.page)], root.items = leaf.encode(), appendChild(root.items, child)
+	}
+	s.pages["r"] = root.encode()
+	for i := range leaves * perLeaf {
+		e := at(rng.IntN(2 * leaves * perLeaf))
+		s.edit(e, i%2 == 0)
+		if i < 20 || i%1000 == 0 {
+			s.check(rng, e)
+		}
+	}
+	if perPage := len(s.want) / len(s.pages); perPage > maxItems {
+		t.Errorf("a page has %d entries on average", perPage)
+	}
+}
+
+func TestAppendsFillTheirLeaves(t *testing.T) {
+	s := newStored(t)
+	for i := range 100 * maxItems {
+		s.edit(Entry{Key: fmt.Appendf(nil, "%07d", i)}, true)
+	}
+	if len(s.pages) > 115 {
+		t.Errorf("100 full leaves have become %d pages", len(s.pages))
 	}
 }
