@@ -5,6 +5,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/grpcapi"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/httpapi"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -16,7 +17,7 @@ func TestConstantsMatchTheImplementation(t *testing.T) {
 		{edge.IdempotencyKey, dispatch.IdempotencyKey},
 		{edge.TxnIDKey, dispatch.TxnIDKey},
 		{edge.ReplayedKey, dispatch.ReplayedKey},
-		{edge.OutcomeKey, dispatch.OutcomeKey},
+		{edge.OutcomeKey, grpcapi.OutcomeKey},
 		{edge.ExplainKey, dispatch.ExplainKey},
 		{edge.RevealKey, dispatch.RevealKey},
 		{edge.ETagKey, dispatch.ETagKey},

@@ -24,7 +24,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/grpcapi"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
@@ -94,7 +94,7 @@ func (s *scriptedEdge) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		for name, values := range r.Header {
 			header.Set(name, values...)
 		}
-		for name, values := range dispatch.FailureTrailer(header, st) {
+		for name, values := range grpcapi.FailureTrailer(header, st) {
 			w.Header()[name] = values
 		}
 		fallthrough

@@ -3,6 +3,7 @@
 //
 // A Gateway owns the servers and their listeners. It starts and drains them, and composes these packages:
 //
+//	grpcapi    turns plain gRPC calls into calls, and their results into responses
 //	httpapi    turns HTTP requests and WebSocket frames into calls, and their results into responses
 //	dispatch   takes each call through authentication, limits and interceptors to its method
 //	rpcstatus  turns errors into the statuses that clients get

@@ -6,25 +6,20 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math"
 	"net"
 	"net/http"
-	"slices"
 	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/health"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
-	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/reflection"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/grpcapi"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/httpapi"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -34,7 +29,7 @@ type Gateway struct {
 	calls       *dispatch.Calls
 	web         *httpapi.Handler
 	sockets     *httpapi.Sockets
-	grpc        *grpc.Server
+	grpc        *grpcapi.Server
 	health      *health.Server
 	connections *dispatch.Connections
 
@@ -50,9 +45,6 @@ type Gateway struct {
 
 // New returns a gateway for the given services. It starts goroutines, so the caller must call Close.
 func New(cfg dispatch.Config, services ...dispatch.Service) (_ *Gateway, err error) {
-	if err := dispatch.CheckGRPC(); err != nil {
-		return nil, err
-	}
 	c, err := dispatch.New(cfg)
 	if err != nil {
 		return nil, err
@@ -70,7 +62,11 @@ func New(cfg dispatch.Config, services ...dispatch.Service) (_ *Gateway, err err
 		Origins: &httpapi.Origins{Pages: cfg.AllowedOrigins, Hosts: httpapi.AllowedHosts(cfg)},
 	}
 	s.sockets.Work, s.abortSockets = context.WithCancel(context.Background()) // Serve calls it
-	s.grpc = newGRPC(cfg, s.endWithServer, c.Methods)
+	s.grpc, err = grpcapi.New(c, s.draining)
+	if err != nil {
+		s.abortSockets()
+		return nil, err
+	}
 	defer func() {
 		if err != nil {
 			s.Close()
@@ -100,79 +96,15 @@ func (s *Gateway) register(list []dispatch.Service) error {
 	if err := errors.Join(append(services.Errs, builtin.Errs...)...); err != nil {
 		return err
 	}
-	services.Serve(s.grpc, s.calls.Config.DefaultTimeout, s.calls.ServeGRPC)
-	builtin.Serve(s.grpc, s.calls.Config.DefaultTimeout, s.serveBuiltin)
+	s.grpc.Register(services, builtin)
 	for _, desc := range services.Services {
 		s.names = append(s.names, desc.ServiceName)
 	}
-	reflection.Register(s.grpc)
 	return nil
-}
-
-// serveBuiltin serves a method that does not count as a request. The shared stream checks credentials itself.
-func (s *Gateway) serveBuiltin(m *dispatch.Method, stream grpc.ServerStream) error {
-	if m.Unary == nil {
-		return m.Stream(m.Impl, stream)
-	}
-	// gRPC applies its stream interceptor only to methods that stream.
-	return s.endWithServer(m.Impl, stream, m.Info, func(srv any, stream grpc.ServerStream) error {
-		receive := stream.RecvMsg
-		if m.Input.Descriptor().Fields().Len() == 0 { // GetTime has no limit, so a client must not keep it waiting
-			receive = func(any) error { return nil }
-		}
-		out, err := m.Unary(srv, stream.Context(), receive, nil)
-		if err != nil {
-			return err
-		}
-		return stream.SendMsg(out)
-	})
 }
 
 // headerTimeout limits the arrival of each HTTP/1 header, and the TLS handshake.
 const headerTimeout = 10 * time.Second
-
-// streamWorkers is the number of long-lived goroutines that handle gRPC requests. A plain call keeps its goroutine
-// until the commit, so a busy edge needs hundreds.
-const streamWorkers = 512
-
-// receiveWindow is gRPC's flow-control window for one stream. A fixed window saves the pings with which gRPC would
-// estimate one, at nearly every request under a light load.
-const receiveWindow = 256 << 10
-
-// readBuffer is the size of each gRPC connection's buffer. nginx opens a connection for each subscription, so the default of
-// 32 KiB would be a third of a subscription's memory. Larger frames bypass the buffer.
-const readBuffer = 4 << 10
-
-func newGRPC(cfg dispatch.Config, outer grpc.StreamServerInterceptor, methods dispatch.MethodTable) *grpc.Server {
-	options := append(slices.Clone(cfg.GRPCOptions),
-		grpc.MaxConcurrentStreams(cfg.MaxStreams()),
-		grpc.ForceServerCodecV2(dispatch.NewCodec()),
-		// Long-lived goroutines avoid growing a new stack for each request. When all are busy, gRPC
-		// starts a new goroutine.
-		grpc.NumStreamWorkers(streamWorkers),
-		grpc.StaticStreamWindowSize(receiveWindow), grpc.StaticConnWindowSize(16*receiveWindow),
-		grpc.ReadBufferSize(readBuffer),
-		grpc.MaxRecvMsgSize(cfg.MaxRequestBytes),
-		grpc.MaxSendMsgSize(math.MaxInt32),
-		// Time limit for a new connection's handshake. A graceful shutdown waits for handshakes, so a client that
-		// never completes one delays the shutdown by this long.
-		grpc.ConnectionTimeout(min(5*time.Second, cfg.DrainTimeout/2)),
-		grpc.MaxHeaderListSize(dispatch.MaxHeaderBytes),
-		grpc.InTapHandle(dispatch.KeepHeader),
-		grpc.ChainStreamInterceptor(outer),
-		grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
-			name, _ := grpc.MethodFromServerStream(stream)
-			header, _ := metadata.FromIncomingContext(stream.Context())
-			st := methods.Unknown(name, true)
-			stream.SetTrailer(dispatch.FailureTrailer(header, st))
-			return rpcstatus.FitStatus(st).Err()
-		}),
-	)
-	if cfg.TLS != nil {
-		options = append(options, grpc.Creds(credentials.NewTLS(cfg.TLS)))
-	}
-	return grpc.NewServer(options...)
-}
 
 // ServeHTTP implements http.Handler.
 func (s *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.web.ServeHTTP(w, r) }
@@ -204,7 +136,7 @@ func (s *Gateway) Serve(ctx context.Context, httpListener, grpcListener net.List
 	// The group's context ends when one of the servers fails.
 	group, failure := errgroup.WithContext(context.WithoutCancel(ctx))
 	group.Go(func() error {
-		err := s.grpc.Serve(dispatch.LayerListener{Listener: grpcListener, Connections: s.connections, Track: s.calls.Peers.Track})
+		err := s.grpc.Serve(dispatch.LayerListener{Listener: grpcListener, Connections: s.connections, Track: s.grpc.Track})
 		if !errors.Is(err, grpc.ErrServerStopped) { // the drain may start before Serve does
 			return err
 		}

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/coder/websocket"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -265,46 +264,6 @@ func CredentialsError(ctx context.Context) error {
 		return err
 	}
 	return nil
-}
-
-// endWithCredentials is the interceptor that ends a stream when its caller's credentials are no longer valid.
-func (i *Identity) endWithCredentials(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	if i.Authenticator == nil {
-		return next(srv, stream)
-	}
-	ctx, stop := i.WhileValid(stream.Context())
-	defer stop()
-	err := next(srv, &authenticatedStream{stream, ctx})
-	if cause := CredentialsError(ctx); cause != nil {
-		return rpcstatus.New(codes.Unauthenticated, "", nil, "%s", cause).Err()
-	}
-	return err
-}
-
-// authenticatedStream carries messages only while its caller's credentials are valid, even if the method ignores
-// its context.
-type authenticatedStream struct {
-	grpc.ServerStream
-	ctx context.Context //nolint:containedctx // the stream's Context method returns this field
-}
-
-// Context implements grpc.ServerStream.
-func (s *authenticatedStream) Context() context.Context { return s.ctx }
-
-// SendMsg implements grpc.ServerStream.
-func (s *authenticatedStream) SendMsg(m any) error {
-	if err := CredentialsError(s.ctx); err != nil {
-		return err
-	}
-	return s.ServerStream.SendMsg(m)
-}
-
-// RecvMsg implements grpc.ServerStream.
-func (s *authenticatedStream) RecvMsg(m any) error {
-	if err := s.ServerStream.RecvMsg(m); err != nil {
-		return err
-	}
-	return CredentialsError(s.ctx)
 }
 
 // httpCredentials extracts the credentials of an HTTP request, including a token in the

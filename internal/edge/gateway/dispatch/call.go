@@ -170,7 +170,7 @@ func (c *Calls) Stream(conn *ConnCtx, m *Method, stream grpc.ServerStream) error
 		_ = stream.SetHeader(ToMetadata(r.ResponseHeader)) // fails only if the call has ended
 	}
 	if st == nil {
-		setCall(stream, r)
+		SetCall(stream, r.Client, m)
 		st = c.Invoker.callStream(r, stream)
 	}
 	c.finish(r, st)

@@ -7,8 +7,6 @@ import (
 	"sync"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/encoding"
-	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -19,57 +17,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 )
 
-// serverCodec wraps the protobuf codec so that a malformed request fails with InvalidArgument instead of
-// Internal. gRPC responds with Internal whenever a codec returns an error, so Unmarshal returns nil and stores
-// the error in request.decodeErr instead.
-type serverCodec struct{ encoding.CodecV2 }
-
-// request is the value that remoteStream passes to gRPC for decoding.
-type request struct {
-	target    any
-	decodeErr error
-	// size is that of the message after decompression.
-	size int
-}
-
-// RawMessage is an encoded message, which the codec passes through.
+// RawMessage is an encoded message, which is sent as it is.
 type RawMessage []byte
 
-// NewCodec returns a codec that discards unknown fields. Behind the edge, they would pass for the data of a newer release.
-func NewCodec() serverCodec {
-	return serverCodec{frame.GRPCCodec{CodecV2: frame.NewMessageCodec().DiscardUnknown()}}
-}
-
-func (c serverCodec) Unmarshal(data mem.BufferSlice, v any) error {
-	r, ours := v.(*request)
-	if !ours {
-		return c.CodecV2.Unmarshal(data, v)
-	}
-	r.size = data.Len()
-	if raw, ok := r.target.(*RawMessage); ok {
-		*raw = data.Materialize()
-	} else if err := c.CodecV2.Unmarshal(data, r.target); err != nil {
-		r.decodeErr = explain(data, r.target, err).Err()
-	}
-	return nil
-}
-
-// Marshal implements encoding.CodecV2.
-func (c serverCodec) Marshal(v any) (mem.BufferSlice, error) {
-	if u, ok := v.(*unsent); ok {
-		return mem.BufferSlice{u}, nil
-	}
-	return c.CodecV2.Marshal(v)
-}
-
-func explain(data mem.BufferSlice, v any, err error) *status.Status {
-	m, ok := v.(proto.Message)
-	if !ok {
-		return rpcstatus.New(codes.InvalidArgument, "", nil, "the request cannot be decoded: %v", err)
-	}
+// explain returns the status for a request that could not be decoded into m.
+func explain(data []byte, m proto.Message, err error) *status.Status {
 	// The fast decoder for generated messages does not report where it failed; the reflective one
 	// does.
-	if slow := proto.Unmarshal(data.Materialize(), dynamicpb.NewMessage(m.ProtoReflect().Descriptor())); slow != nil {
+	if slow := proto.Unmarshal(data, dynamicpb.NewMessage(m.ProtoReflect().Descriptor())); slow != nil {
 		err = slow
 	}
 	return rpcstatus.New(codes.InvalidArgument, "", nil, "not a valid %s: %s", m.ProtoReflect().Descriptor().FullName(),

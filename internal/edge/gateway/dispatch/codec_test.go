@@ -3,7 +3,6 @@ package dispatch
 import (
 	"testing"
 
-	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
@@ -20,13 +19,9 @@ func TestRequestsLoseUnknownFields(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	unary, streamed := &rkcyv1.Transaction{}, &rkcyv1.Transaction{}
+	unary := &rkcyv1.Transaction{}
 	if err := DecodeBody(frame.Proto, nil, body, unary); err != nil || !proto.Equal(unary, want) {
 		t.Errorf("the request of a call is %v, %v", unary, err)
-	}
-	if err := NewCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(body)}, &request{target: streamed}); err != nil ||
-		!proto.Equal(streamed, want) {
-		t.Errorf("the request of a stream is %v, %v", streamed, err)
 	}
 }
 

@@ -3,8 +3,6 @@ package dispatch
 import (
 	"context"
 
-	"google.golang.org/grpc"
-
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
@@ -28,7 +26,6 @@ func (c Config) Open() bool { return c.Authenticator == nil || c.Development() !
 type development struct {
 	on       bool
 	rules    *access.Rules
-	methods  MethodTable
 	warnings *Warnings
 }
 
@@ -99,24 +96,4 @@ func (c *development) logConcealed(ctx context.Context, m *Method) context.Conte
 func (c *development) warnOfMode(kind, name, remedy string) {
 	c.warnings.Once("a request without credentials works only in development mode, and would fail with UNAUTHENTICATED (401)",
 		kind, name, "remedy", remedy)
-}
-
-// watchConcerns is the interceptor that calls warnOfClosedConcern for a stream.
-func (c *development) watchConcerns(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	return next(srv, &watchedStream{stream, c, c.methods[info.FullMethod]})
-}
-
-type watchedStream struct {
-	grpc.ServerStream
-	mode   *development
-	method *Method
-}
-
-// RecvMsg implements grpc.ServerStream.
-func (s *watchedStream) RecvMsg(request any) error {
-	if err := s.ServerStream.RecvMsg(request); err != nil {
-		return err
-	}
-	s.mode.warnOfClosedConcern(s.Context(), s.method, request)
-	return nil
 }

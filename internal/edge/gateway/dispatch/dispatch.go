@@ -52,8 +52,8 @@ func New(cfg Config) (_ *Calls, err error) {
 	}
 	table := c.Admission.Table
 	c.Memory = &Memory{
-		Table: table, maxRequest: cfg.MaxRequestBytes, MaxResponse: responseRatio * cfg.memoryUnit(),
-		methods: c.Methods, logger: cfg.Logger,
+		Table: table, MaxRequest: cfg.MaxRequestBytes, MaxResponse: responseRatio * cfg.memoryUnit(),
+		logger: cfg.Logger,
 	}
 	c.Identity = &Identity{
 		Authenticator: cfg.Authenticator, errorMapper: c.ErrorMapper, recheck: cfg.WebSocket.PingInterval,
@@ -61,7 +61,7 @@ func New(cfg Config) (_ *Calls, err error) {
 	}
 	c.Identity.AdmitsAnonymous = cfg.Rules.AdmitAnonymous()
 	c.subscriptions = newSubscriptions(table, cfg.SlowReader, c.ErrorMapper)
-	c.development = &development{on: cfg.Development() != nil, rules: cfg.Rules, methods: c.Methods, warnings: c.Warnings}
+	c.development = &development{on: cfg.Development() != nil, rules: cfg.Rules, warnings: c.Warnings}
 	if c.development.on {
 		c.visibility.warnings = c.Warnings
 	}
@@ -71,7 +71,7 @@ func New(cfg Config) (_ *Calls, err error) {
 		server: cfg.Server, runner: cfg.Runner, interceptors: cfg.Interceptors, maxResponse: c.Memory.MaxResponse, logger: cfg.Logger,
 		admission: table, visibility: c.visibility, development: c.development, failures: c.failures, warnings: c.Warnings,
 	}
-	c.Peers, err = newPeers(cfg, c.Memory)
+	c.Peers, err = newPeers(cfg)
 	if err != nil {
 		return nil, err
 	}

@@ -3,7 +3,6 @@ package dispatch
 import (
 	"context"
 
-	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
@@ -63,34 +62,4 @@ func (v *visibility) resolverOf(ctx context.Context, r *RequestCtx) access.Resol
 		return r.resolve
 	}
 	return v.members.PatientResolver(ctx)
-}
-
-// filterStream is like mask for the messages of a stream.
-func (v *visibility) filterStream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	if access.CallerFrom(stream.Context()).EndUser {
-		stream = &filteredStream{stream, v, info.FullMethod}
-	}
-	return next(srv, stream)
-}
-
-// filteredStream applies the visibility rules to the messages that it sends.
-type filteredStream struct {
-	grpc.ServerStream
-	visibility *visibility
-	method     string
-}
-
-// SendMsg implements grpc.ServerStream. It skips a message that is itself an invisible instance.
-func (s *filteredStream) SendMsg(v any) error {
-	m, ok := v.(proto.Message)
-	if !ok {
-		return ErrNoMessage
-	}
-	ctx := s.Context()
-	response := access.Response{Message: m.ProtoReflect().Interface()} // unwraps a Prepared
-	m, hidden, err := s.visibility.filter(s.method, access.CallerFrom(ctx), s.visibility.members.CurrentResolver(ctx), response)
-	if err != nil || hidden {
-		return err
-	}
-	return s.ServerStream.SendMsg(m)
 }

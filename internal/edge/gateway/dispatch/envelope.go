@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -50,7 +49,8 @@ func MetadataOf(h http.Header, all bool) metadata.MD {
 	return md
 }
 
-// DecodeBody decodes the request body of an envelope into v.
+// DecodeBody decodes the request body of an envelope into v. It discards unknown fields, which would otherwise pass for
+// the data of a newer release.
 func DecodeBody(format frame.Codec, m *Method, body []byte, v any) error {
 	in, ok := v.(proto.Message)
 	switch {
@@ -58,7 +58,7 @@ func DecodeBody(format frame.Codec, m *Method, body []byte, v any) error {
 		return ErrNoMessage
 	case format == frame.Proto:
 		if err := codec.UnmarshalKnown(body, in); err != nil {
-			return explain(mem.BufferSlice{mem.SliceBuffer(body)}, in, err).Err()
+			return explain(body, in, err).Err()
 		}
 		return nil
 	case len(bytes.TrimSpace(body)) == 0:

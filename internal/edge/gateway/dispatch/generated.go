@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
@@ -115,8 +116,12 @@ type transaction struct {
 // plan sets the transaction of r, or decides that r is wrapped.
 func (c *Calls) plan(r *RequestCtx) (st *status.Status) {
 	defer c.failures.guard(r, &st)
-	if r.unread != nil {
-		if st := r.receive(); st != nil {
+	if r.Receive != nil {
+		r.Body, st = r.Receive()
+		if st == nil && r.Client.untrusted {
+			st = r.reservation.Resize(admission.Bytes, requestBytes(r.Target, r.Conn.Codec, r.Body))
+		}
+		if st != nil {
 			return st
 		}
 	}

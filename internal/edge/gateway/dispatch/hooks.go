@@ -1,14 +1,11 @@
 package dispatch
 
 import (
-	"context"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -41,31 +38,4 @@ func (h *hooks) after(r *RequestCtx) {
 	var ignored *status.Status // the call has its result already
 	defer h.failures.guard(r, &ignored)
 	h.observe(r.Client.Caller, r.Target.Name, r.code(), time.Since(r.Start))
-}
-
-// checkStream is the interceptor that repeats the check for each message, so that a ban ends the streams that are open.
-func (h *hooks) checkStream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	check := func(ctx context.Context) error { return h.check(access.CallerFrom(ctx), info.FullMethod) }
-	return next(srv, &checkedStream{stream, check})
-}
-
-type checkedStream struct {
-	grpc.ServerStream
-	check func(context.Context) error
-}
-
-// SendMsg implements grpc.ServerStream.
-func (s *checkedStream) SendMsg(m any) error {
-	if err := s.check(s.Context()); err != nil {
-		return err
-	}
-	return s.ServerStream.SendMsg(m)
-}
-
-// RecvMsg implements grpc.ServerStream.
-func (s *checkedStream) RecvMsg(m any) error {
-	if err := s.ServerStream.RecvMsg(m); err != nil {
-		return err
-	}
-	return s.check(s.Context())
 }

@@ -33,8 +33,8 @@ func MaxConnections() int64 {
 type LayerListener struct {
 	net.Listener
 	Connections *Connections
-	// track, if not nil, sets layerAddr.tracked.
-	Track func(context.Context, net.Conn) *trackedConn
+	// Track, if not nil, returns the transport's state for a connection; see TrackerOf.
+	Track func(lifetime context.Context, conn net.Conn) any
 }
 
 // Accept implements net.Listener.
@@ -73,7 +73,7 @@ type layerConn struct {
 type layerAddr struct {
 	net.Addr
 	Layer
-	tracked *trackedConn // nil on the HTTP port
+	tracked any
 }
 
 // LocalAddr implements net.Conn.
@@ -84,6 +84,9 @@ func (c *layerConn) Close() error {
 	c.end()
 	return c.TCPConn.Close()
 }
+
+// TrackerOf returns the result of LayerListener.Track for the connection of a call.
+func TrackerOf(ctx context.Context) any { return localAddr(ctx).(*layerAddr).tracked }
 
 // localAddr returns the local address of the connection on which a call has arrived, or nil.
 func localAddr(ctx context.Context) net.Addr {

@@ -19,21 +19,23 @@ import (
 const (
 	// SmallBytes is the size up to which a response is always sent.
 	SmallBytes = admission.SmallBytes
-	// copies estimates how often a message is in memory while it is decoded, masked and encoded again.
-	copies = 4
+	// Copies estimates how often a message is in memory while it is decoded, masked and encoded again.
+	Copies = 4
 )
+
+// Untrusted reports whether the client's requests count toward its memory.
+func (c *Client) Untrusted() bool { return c.untrusted }
 
 // Memory reserves admission.Bytes for messages: unsent responses, and the requests of end users. See
 // docs/design/edge.md#memory.
 type Memory struct {
 	*admission.Table
-	maxRequest, MaxResponse int
-	methods                 MethodTable
+	MaxRequest, MaxResponse int
 	logger                  *slog.Logger
 }
 
-// reserveResponse admits a response of n bytes, or returns the status to send instead.
-func (m *Memory) reserveResponse(who *Client, n int) (admission.Reservation, *status.Status) {
+// ReserveResponse admits a response of n bytes, or returns the status to send instead.
+func (m *Memory) ReserveResponse(who *Client, n int) (admission.Reservation, *status.Status) {
 	switch {
 	case n <= SmallBytes:
 		return admission.Reservation{}, nil
@@ -61,7 +63,7 @@ func (m *Memory) admitResponse(r *RequestCtx) *status.Status {
 	if r.Conn.Reader != nil {
 		reader = r.Conn.Reader
 	}
-	unsent, st := m.reserveResponse(reader, len(r.Response))
+	unsent, st := m.ReserveResponse(reader, len(r.Response))
 	if st != nil && !r.Target.ReadOnly {
 		return rpcstatus.Unfinished(st) // a plain rejection would claim that the call had no effect
 	}
@@ -81,7 +83,7 @@ func Reserve(ctx context.Context, n int) error {
 	}
 	r, weight := call.r, 1
 	if r.Client.untrusted {
-		weight = copies
+		weight = Copies
 	}
 	r.collected += n
 	if limit := call.maxResponse / weight; r.collected > limit {
@@ -97,7 +99,7 @@ func (m *Memory) Send(ctx context.Context, codec frame.Codec, message any, write
 		return err
 	}
 	if len(data) > SmallBytes {
-		reservation, st := m.reserveResponse(ClientOf(ctx, connectionOf(ctx)), len(data))
+		reservation, st := m.ReserveResponse(ClientOf(ctx, connectionOf(ctx)), len(data))
 		if st != nil {
 			return st.Err()
 		}

@@ -16,7 +16,7 @@ func TestRequestCountsByItsDecodedSize(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if n := requestBytes(&Method{Input: in.ProtoReflect().Type()}, codec, body); n < items*valueBytes {
+		if n := requestBytes(&Method{Input: in.ProtoReflect().Type()}, codec, body); n < items*ValueBytes {
 			t.Errorf("%v: %d empty items count as %d bytes", codec, items, n)
 		}
 	}

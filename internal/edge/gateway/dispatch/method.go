@@ -7,14 +7,11 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"time"
 
 	"go.opentelemetry.io/otel/metric"
 	"go.opentelemetry.io/otel/trace"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	reflectionv1 "google.golang.org/grpc/reflection/grpc_reflection_v1"
-	reflectionv1alpha "google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -94,7 +91,6 @@ type Registrar struct {
 	rules    *access.Rules
 	Methods  MethodTable
 	Services []*grpc.ServiceDesc
-	impls    []any
 	Errs     []error
 }
 
@@ -111,7 +107,7 @@ func (r *Registrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
 		return
 	}
 	r.Errs = append(r.Errs, r.rules.CheckMemberships(service.ParentFile()))
-	r.Services, r.impls = append(r.Services, desc), append(r.impls, impl)
+	r.Services = append(r.Services, desc)
 	add := func(name string, unary grpc.MethodHandler, stream grpc.StreamHandler) {
 		described := service.Methods().ByName(protoreflect.Name(name))
 		if described == nil {
@@ -128,34 +124,6 @@ func (r *Registrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
 	}
 	for _, m := range desc.Streams {
 		add(m.StreamName, nil, m.Handler)
-	}
-}
-
-// Serve registers the methods with a gRPC server, which passes their calls to serve. It registers unary methods as streams
-// too, so that limits apply before the request is read.
-func (r *Registrar) Serve(server *grpc.Server, receiveTimeout time.Duration, serve func(*Method, grpc.ServerStream) error) {
-	for i, desc := range r.Services {
-		streams := *desc
-		streams.Methods, streams.Streams = nil, nil
-		for _, m := range r.Methods {
-			if !strings.HasPrefix(m.Name, "/"+desc.ServiceName+"/") {
-				continue
-			}
-			streams.Streams = append(streams.Streams, grpc.StreamDesc{
-				StreamName: m.Name[len(desc.ServiceName)+2:], ServerStreams: m.Info.IsServerStream, ClientStreams: m.Info.IsClientStream,
-				Handler: func(_ any, stream grpc.ServerStream) error {
-					if IsBuiltin(m.Name) { // endWithServer wraps the stream
-						return rpcstatus.FitError(serve(m, stream))
-					}
-					call := NewRemoteStream(stream)
-					if !m.Info.IsClientStream { // a client stream may be silent for any length of time
-						call.ReceiveTimeout = receiveTimeout
-					}
-					return rpcstatus.FitError(serve(m, call))
-				},
-			})
-		}
-		server.RegisterService(&streams, r.impls[i])
 	}
 }
 
@@ -323,31 +291,16 @@ func (c *Calls) prepare(m *Method) {
 		m.leased = c.Config.directReaderOf(m)
 		return
 	}
-	var around []grpc.StreamServerInterceptor
-	if m.Subscription {
-		around = append(around, c.subscriptions.intercept)
-	}
-	around = append(around, c.Memory.reserveUntilStarted, c.Identity.endWithCredentials, paceStream)
-	if c.hooks.check != nil {
-		around = append(around, c.hooks.checkStream)
-	}
-	if !m.appliesRules {
-		around = append(around, c.visibility.filterStream)
-	}
-	if m.appliesRules && c.development.on {
-		around = append(around, c.development.watchConcerns)
-	}
 	handler := m.Stream
-	for _, i := range slices.Backward(append(around, c.Config.StreamInterceptors...)) {
+	for _, i := range slices.Backward(c.Config.StreamInterceptors) {
 		next := handler
 		handler = func(srv any, stream grpc.ServerStream) error { return i(srv, stream, m.Info, next) }
 	}
-	m.serveStream = handler
-}
-
-// IsBuiltin reports whether method belongs to the health or the reflection service.
-func IsBuiltin(method string) bool {
-	return strings.HasPrefix(method, "/grpc.health.v1.Health/") ||
-		method == reflectionv1.ServerReflection_ServerReflectionInfo_FullMethodName ||
-		method == reflectionv1alpha.ServerReflection_ServerReflectionInfo_FullMethodName
+	guarded := func(_ any, stream grpc.ServerStream) error { return c.guardStream(m, stream, handler) }
+	m.serveStream = guarded
+	if m.Subscription {
+		m.serveStream = func(srv any, stream grpc.ServerStream) error {
+			return c.subscriptions.intercept(srv, stream, m.Info, guarded)
+		}
+	}
 }

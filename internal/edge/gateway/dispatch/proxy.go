@@ -7,7 +7,6 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"time"
 
 	"google.golang.org/grpc/peer"
 )
@@ -15,25 +14,24 @@ import (
 // ForwardedFor is the header to which each proxy appends the address of its client.
 const ForwardedFor = "x-forwarded-for"
 
-// Peers knows where calls come from. It makes the ConnCtx of gRPC calls, and tracks their connections.
+// Peers knows where calls come from. It makes the ConnCtx of gRPC calls.
 type Peers struct {
 	proxies       proxies
 	authenticates bool // the edge has an Authenticator
-	memory        *Memory
-	// unsentTimeout is how long a gRPC connection may leave a message unread.
-	unsentTimeout time.Duration
 }
 
-func newPeers(cfg Config, memory *Memory) (*Peers, error) {
+func newPeers(cfg Config) (*Peers, error) {
 	trusted, err := parseProxies(cfg.TrustedProxies)
 	if err != nil {
 		return nil, err
 	}
-	return &Peers{
-		proxies: trusted, authenticates: cfg.Authenticator != nil, memory: memory,
-		// A subscription ends after SlowReader, and its client then needs some time to read why.
-		unsentTimeout: cfg.SlowReader + cfg.WebSocket.WriteTimeout,
-	}, nil
+	return &Peers{proxies: trusted, authenticates: cfg.Authenticator != nil}, nil
+}
+
+// IsProxy reports whether a connection from the given address and port is that of a trusted proxy.
+func (c *Peers) IsProxy(from string) bool {
+	at, err := netip.ParseAddrPort(from)
+	return err == nil && c.proxies.trust(at.Addr().Unmap())
 }
 
 // proxies holds the address ranges of the trusted proxies.

@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"go.opentelemetry.io/otel/trace"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
@@ -176,6 +175,8 @@ type RequestCtx struct {
 	Method string
 	// Body is the request in the codec of the connection. It must not change until the call has finished.
 	Body []byte
+	// Receive, if not nil, returns Body once the call is admitted. It may block, unless the call is in a frame.
+	Receive func() ([]byte, *status.Status)
 	// Key is the idempotency key, or "".
 	Key string
 	// Header has the other headers. Calls may share it.
@@ -202,9 +203,7 @@ type RequestCtx struct {
 	wrapped bool
 	// reusable is true if the call comes from NewRequest, and has never had a goroutine, which might still refer to it.
 	reusable bool
-	// unread, if not nil, is the gRPC call from which to read Body once the call is admitted.
-	unread  grpc.ServerStream
-	options requestOptions
+	options  requestOptions
 	// message is the layer that the call shares with others of its frame, or nil.
 	message *message
 	// decode, if not nil, decodes the request in place of Body.

@@ -2,249 +2,33 @@ package dispatch
 
 import (
 	"context"
-	"encoding/binary"
-	"errors"
 	"io"
 	"net/http"
 	"sync"
-	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/encoding"
-	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
-	"google.golang.org/grpc/status"
-
-	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
-	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 )
 
-// setContext replaces the context of a call. Only the edge's own interceptors may use it, because
-// it requires one of this package's stream types.
+// RemoteStream is the stream of a call that has arrived over gRPC. Any other is a LocalStream.
+type RemoteStream interface {
+	// SetCall names the client toward whose memory the messages count, and the method whose limits apply, if there is one.
+	SetCall(who *Client, m *Method)
+}
+
+// SetCall calls that method of a stream if it is a RemoteStream.
+func SetCall(stream grpc.ServerStream, who *Client, m *Method) {
+	if s, ok := stream.(RemoteStream); ok {
+		s.SetCall(who, m)
+	}
+}
+
+// setContext replaces the context of a stream, which must be one of the edge's own.
 func setContext(stream grpc.ServerStream, ctx context.Context) {
-	if s, ok := stream.(interface{ setContext(context.Context) }); ok {
-		s.setContext(ctx)
+	if s, ok := stream.(interface{ SetContext(context.Context) }); ok {
+		s.SetContext(ctx)
 	}
-}
-
-// remoteStream is a call that arrived over gRPC.
-type remoteStream struct {
-	grpc.ServerStream
-	ctx context.Context //nolint:containedctx // the stream's Context method returns this field
-	// ReceiveTimeout limits the wait for the request message. gRPC calls the handler as soon as the headers arrive, and
-	// would otherwise wait indefinitely. It is 0 for a client stream, which can wait until its deadline.
-	ReceiveTimeout time.Duration
-	conn           *trackedConn
-	// Who is the client toward whose memory the messages count.
-	Who *Client
-	// unauthenticated is true until SetClient has named the client.
-	unauthenticated bool
-	// method is nil if the stream is not the call of a Method, so that only the edge's own limit applies to its messages.
-	method *Method
-	// backlog is the zero value until the first message is sent.
-	backlog backlog
-}
-
-// wireStream has methods of gRPC's transport that are not part of its public interface. See CheckGRPC.
-type wireStream interface {
-	WriteStatus(*status.Status) error
-	RecvCompress() string
-	ReadMessageHeader([]byte) error
-	Read(n int) (mem.BufferSlice, error)
-}
-
-func NewRemoteStream(stream grpc.ServerStream) *remoteStream {
-	ctx := stream.Context()
-	// gRPC would answer a compressed request with a compressed copy of the response, which we could not count.
-	if in, ok := grpc.ServerTransportStreamFromContext(ctx).(wireStream); ok && in.RecvCompress() != "" {
-		_ = grpc.SetSendCompressor(ctx, encoding.Identity) // every client supports it
-	}
-	addr, _ := localAddr(ctx).(*layerAddr)
-	return &remoteStream{ServerStream: stream, ctx: ctx, conn: addr.tracked, Who: addr.tracked.unauthenticated, unauthenticated: true}
-}
-
-// SetClient names the client of a call that may have arrived over gRPC.
-func SetClient(stream grpc.ServerStream, who *Client) {
-	if s, ok := stream.(*remoteStream); ok {
-		s.Who = who
-		s.unauthenticated = false
-	}
-}
-
-// setCall is like SetClient for the admitted call of a Method.
-func setCall(stream grpc.ServerStream, r *RequestCtx) {
-	SetClient(stream, r.Client)
-	if s, ok := stream.(*remoteStream); ok {
-		s.method = r.Target
-	}
-}
-
-// checkSize returns an error if a message of n bytes is too large for the call's method.
-func (s *remoteStream) checkSize(n int) error {
-	if s.method == nil {
-		return nil
-	}
-	return s.method.CheckSize(s.Who, n).Err()
-}
-
-// SendMsg implements grpc.ServerStream.
-func (s *remoteStream) SendMsg(m any) error {
-	switch m := m.(type) { // the responses in these two have passed the limits when their calls finished
-	case *RawMessage:
-		return s.send(s.track(mem.SliceBuffer(*m)))
-	case *frame.Raw:
-		return s.send(s.track(m.Copy()))
-	}
-	data, err := EncodeAny(frame.Proto, m, nil)
-	if err != nil {
-		return err
-	}
-	reservation, st := s.conn.memory.reserveResponse(s.Who, len(data))
-	// A small message is always sent, unless nothing else limits the number of such messages. No rate applies without
-	// credentials, and gRPC queues thousands for a stream that is not read.
-	pilesUp := s.Who.untrusted && int(s.backlog.bytes.Load())+len(data) > SmallBytes
-	if len(data) <= SmallBytes && (s.unauthenticated || pilesUp) {
-		reservation, st = s.conn.memory.Reserve(s.Who.Account, admission.Cost{admission.Bytes: streamBytes})
-	}
-	if st != nil {
-		return st.Err()
-	}
-	u := s.track(mem.SliceBuffer(data))
-	reservation.Release() // send can block, and must not count the message twice meanwhile
-	return s.send(u)
-}
-
-// track counts a message until it is sent.
-func (s *remoteStream) track(data mem.Buffer) *unsent {
-	if s.backlog.who == nil {
-		var header metadata.MD
-		if s.Who.untrusted {
-			header, _ = s.ServerStream.Context().Value(callHeaderKey{}).(metadata.MD)
-		}
-		s.backlog = backlog{who: s.Who, reservation: s.conn.memory.Empty(s.Who.Account), stateBytes: streamBytes + headerBytes(header)}
-	}
-	return s.conn.track(&s.backlog, data)
-}
-
-func (s *remoteStream) send(u *unsent) error {
-	err := s.ServerStream.SendMsg(u)
-	// gRPC drops a message without freeing it if the stream was reset just before.
-	if err != nil || s.ServerStream.Context().Err() != nil {
-		u.forget()
-	}
-	return err
-}
-
-func (s *remoteStream) setContext(ctx context.Context) { s.ctx = ctx }
-
-// Context implements grpc.ServerStream.
-func (s *remoteStream) Context() context.Context { return s.ctx }
-
-// RecvMsg implements grpc.ServerStream.
-func (s *remoteStream) RecvMsg(v any) error {
-	if s.ctx.Value(startingKey{}) != nil {
-		var body RawMessage
-		if err := s.receive(&request{target: &body}); err != nil {
-			return err
-		}
-		if err := ReserveRequest(s.ctx, frame.Proto, body); err != nil {
-			return err
-		}
-		return DecodeBody(frame.Proto, nil, body, v)
-	}
-	r := &request{target: v}
-	if err := s.receive(r); err != nil {
-		return err
-	}
-	return r.decodeErr
-}
-
-func (s *remoteStream) receive(r *request) error {
-	// WriteStatus is the only way to interrupt RecvMsg without a goroutine per request.
-	stream, ok := grpc.ServerTransportStreamFromContext(s.ctx).(wireStream)
-	until, limited := s.ctx.Deadline() // an end user's may be earlier than the one that gRPC knows
-	code := codes.DeadlineExceeded     // earlier messages of a client stream may have taken effect
-	if s.ReceiveTimeout > 0 {
-		until, limited, code = time.Now().Add(s.ReceiveTimeout), true, codes.InvalidArgument
-	}
-	deadline, bounded := s.ServerStream.Context().Deadline() // gRPC itself ends the wait then
-	if !ok || !limited || bounded && !deadline.After(until) {
-		return s.read(r)
-	}
-	tooLate := func() *status.Status { return rpcstatus.New(code, "", nil, "the request did not arrive in time") }
-	late := time.AfterFunc(time.Until(until), func() { _ = stream.WriteStatus(tooLate()) })
-	err := s.read(r)
-	if !late.Stop() {
-		return tooLate().Err() // even if the message has arrived, the status was already sent
-	}
-	return err
-}
-
-// read reads a message. For an end user, it takes the memory as soon as the length is known, because gRPC's RecvMsg
-// would buffer thousands of incomplete messages without telling us.
-func (s *remoteStream) read(r *request) error {
-	wire, ok := grpc.ServerTransportStreamFromContext(s.ctx).(wireStream)
-	if !ok || !s.Who.untrusted {
-		return s.ServerStream.RecvMsg(r)
-	}
-	reservation, limit := s.conn.memory.Empty(s.Who.Account), s.conn.memory.maxRequest
-	defer reservation.Release()
-	if name := wire.RecvCompress(); name != "" && name != encoding.Identity { // the length says nothing, so assume the worst
-		if st := reservation.Grow(admission.Bytes, limit); st != nil {
-			return st.Err()
-		}
-		if err := s.ServerStream.RecvMsg(r); err != nil {
-			return err
-		}
-		return s.checkSize(r.size)
-	}
-	inStream := s.ReceiveTimeout == 0
-	var prefix [5]byte // a flag for compression, and the length
-	if err := wire.ReadMessageHeader(prefix[:]); err != nil {
-		if inStream && errors.Is(err, io.EOF) {
-			return io.EOF
-		}
-		return incomplete(err)
-	}
-	size := int(binary.BigEndian.Uint32(prefix[1:]))
-	if err := s.checkSize(size); err != nil {
-		return err
-	}
-	switch {
-	case prefix[0] != 0:
-		return rpcstatus.New(codes.InvalidArgument, "", nil, "the message is compressed, but grpc-encoding is missing").Err()
-	case size > limit:
-		return rpcstatus.TooLarge(int64(limit)).Err()
-	case size > SmallBytes:
-		if st := reservation.Grow(admission.Bytes, copies*size); st != nil {
-			return st.Err()
-		}
-	}
-	data, err := wire.Read(size)
-	if err != nil {
-		return incomplete(err)
-	}
-	defer data.Free()
-	if !inStream { // gRPC would buffer a window of further input, uncounted, for as long as the call lasts
-		switch err := wire.ReadMessageHeader(prefix[:]); {
-		case err == nil:
-			return rpcstatus.New(codes.InvalidArgument, "", nil, "the method takes one request, but the call has several").Err()
-		case !errors.Is(err, io.EOF):
-			return incomplete(err)
-		}
-	}
-	return s.conn.codec.Unmarshal(data, r)
-}
-
-// incomplete returns the error for a request whose stream has ended with err.
-func incomplete(err error) error {
-	if _, ok := status.FromError(err); ok { // the call was canceled, or has timed out
-		return err
-	}
-	return rpcstatus.New(codes.InvalidArgument, "", nil, "the request is incomplete: %v", err).Err()
 }
 
 // LocalStream is a call of a streaming method within an HTTP request or on a WebSocket, except for its SendMsg
@@ -267,7 +51,8 @@ func NewLocalStream(ctx context.Context, o Origin, md metadata.MD, m *Method, de
 	return s
 }
 
-func (s *LocalStream) setContext(ctx context.Context) { s.Ctx = ctx }
+// SetContext replaces the context of the stream.
+func (s *LocalStream) SetContext(ctx context.Context) { s.Ctx = ctx }
 
 // Context implements grpc.ServerStream.
 func (s *LocalStream) Context() context.Context { return s.Ctx }

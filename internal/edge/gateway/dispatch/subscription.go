@@ -81,7 +81,7 @@ func (w *subscriptions) intercept(srv any, stream grpc.ServerStream, info *grpc.
 	// If the method is blocked in a send on a gRPC stream, returning from this interceptor unblocks
 	// it. For an in-process stream we must instead cancel ctx and wait for the method to return,
 	// because our caller goes on to use the same writer.
-	_, remote := stream.(*remoteStream)
+	_, remote := stream.(RemoteStream)
 	select {
 	case <-ended:
 	case <-timed.slow:
@@ -124,4 +124,5 @@ func (t *timedStream) SendMsg(m any) error {
 	return t.ServerStream.SendMsg(m)
 }
 
-func (t *timedStream) setContext(ctx context.Context) { setContext(t.ServerStream, ctx) }
+// SetContext replaces the context of the stream.
+func (t *timedStream) SetContext(ctx context.Context) { setContext(t.ServerStream, ctx) }

@@ -96,7 +96,7 @@ func (s CallService) Stream(stream edgev1.CallService_StreamServer) error {
 	}
 	conn.Reader = opener
 	if generated, ok := stream.(*grpc.GenericServerStream[edgev1.ClientFrame, edgev1.ServerFrame]); ok {
-		dispatch.SetClient(generated.ServerStream, opener)
+		dispatch.SetCall(generated.ServerStream, opener, nil)
 	}
 	leave, st := s.Enter(opener, admission.Cost{admission.Streams: 1})
 	if st != nil {

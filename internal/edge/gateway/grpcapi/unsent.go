@@ -1,10 +1,10 @@
-package dispatch
+package grpcapi
 
 import (
 	"context"
+	"log/slog"
 	"math"
 	"net"
-	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -13,6 +13,8 @@ import (
 	"google.golang.org/grpc/tap"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 )
 
 // gRPC's SendMsg only queues a message. If the client grants no flow-control window, the message stays queued for the
@@ -31,7 +33,7 @@ const (
 func headerBytes(header map[string][]string) (size int) {
 	for name, values := range header {
 		for _, value := range values {
-			size += valueBytes + len(name) + len(value)
+			size += dispatch.ValueBytes + len(name) + len(value)
 		}
 	}
 	return size
@@ -40,19 +42,19 @@ func headerBytes(header map[string][]string) (size int) {
 // callHeaderKey is the context key of a gRPC call's metadata.MD, of which gRPC itself hands out only copies.
 type callHeaderKey struct{}
 
-// KeepHeader is a tap.ServerInHandle that sets callHeaderKey.
-func KeepHeader(ctx context.Context, call *tap.Info) (context.Context, error) {
+// keepHeader is a tap.ServerInHandle that sets callHeaderKey.
+func keepHeader(ctx context.Context, call *tap.Info) (context.Context, error) {
 	return context.WithValue(ctx, callHeaderKey{}, call.Header), nil
 }
 
 // trackedConn knows the unsent messages of a gRPC connection.
 type trackedConn struct {
 	socket  net.Conn
-	codec   serverCodec
-	memory  *Memory
+	memory  *dispatch.Memory
+	logger  *slog.Logger
 	timeout time.Duration
 	// unauthenticated is the client of a call until its own is known.
-	unauthenticated *Client
+	unauthenticated *dispatch.Client
 
 	// mu guards the fields below, and the backlogs of the streams.
 	mu sync.Mutex
@@ -62,16 +64,17 @@ type trackedConn struct {
 	check *time.Timer
 }
 
-// Track starts to track a connection until its lifetime ends.
-func (c *Peers) Track(lifetime context.Context, socket net.Conn) *trackedConn {
-	from := socket.RemoteAddr().String()
+// Track starts to track a connection until its lifetime ends. It is for dispatch.LayerListener.
+func (s *Server) Track(lifetime context.Context, socket net.Conn) any {
+	cfg, from := &s.calls.Config, socket.RemoteAddr().String()
 	t := &trackedConn{
-		socket: socket, codec: NewCodec(), memory: c.memory, unsent: map[*unsent]time.Time{},
-		unauthenticated: UnauthenticatedClient(from),
-		timeout:         c.unsentTimeout,
+		socket: socket, memory: s.calls.Memory, logger: cfg.Logger, unsent: map[*unsent]time.Time{},
+		unauthenticated: dispatch.UnauthenticatedClient(from),
+		// A subscription ends after SlowReader, and its client then needs some time to read why.
+		timeout: cfg.SlowReader + cfg.WebSocket.WriteTimeout,
 	}
 	// Many users share the connection of a proxy, so none must be able to close it. The proxy resets stalled streams.
-	if at, err := netip.ParseAddrPort(from); err == nil && c.proxies.trust(at.Addr().Unmap()) {
+	if s.calls.Peers.IsProxy(from) {
 		t.timeout = math.MaxInt64
 	}
 	context.AfterFunc(lifetime, t.forgetAll)
@@ -124,7 +127,7 @@ func (c *trackedConn) expire() {
 	}
 	c.mu.Unlock()
 	if age >= c.timeout {
-		c.memory.logger.Warn("closing a gRPC connection whose client does not read a response",
+		c.logger.Warn("closing a gRPC connection whose client does not read a response",
 			"caller", oldest.backlog.who.Account.String(), "address", c.socket.RemoteAddr().String(), "timeout", c.timeout)
 		_ = c.socket.Close()
 	}
@@ -132,7 +135,7 @@ func (c *trackedConn) expire() {
 
 // backlog counts the unsent messages of a stream toward the memory of its client.
 type backlog struct {
-	who         *Client
+	who         *dispatch.Client
 	reservation admission.Reservation
 	// stateBytes is what any unsent message keeps alive: the stream and its headers.
 	stateBytes int
@@ -147,6 +150,17 @@ func (b *backlog) add(n int) {
 	} else {
 		b.reservation.Release()
 	}
+}
+
+// serverCodec passes encoded messages through.
+type serverCodec struct{ frame.GRPCCodec }
+
+// Marshal implements encoding.CodecV2.
+func (c serverCodec) Marshal(v any) (mem.BufferSlice, error) {
+	if u, ok := v.(*unsent); ok {
+		return mem.BufferSlice{u}, nil
+	}
+	return c.GRPCCodec.Marshal(v)
 }
 
 // unsent is an encoded message, which the codec passes through. gRPC frees it once it is written, or its stream is reset.

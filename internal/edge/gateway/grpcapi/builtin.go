@@ -1,31 +1,60 @@
-package gateway
+package grpcapi
 
 import (
+	"strings"
 	"sync"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
+	reflectionv1 "google.golang.org/grpc/reflection/grpc_reflection_v1"
+	reflectionv1alpha "google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 )
 
+// isBuiltin reports whether method belongs to the health or the reflection service.
+func isBuiltin(method string) bool {
+	return strings.HasPrefix(method, "/grpc.health.v1.Health/") ||
+		method == reflectionv1.ServerReflection_ServerReflectionInfo_FullMethodName ||
+		method == reflectionv1alpha.ServerReflection_ServerReflectionInfo_FullMethodName
+}
+
+// serveBuiltin serves a method that does not count as a request. The shared stream checks credentials itself.
+func (s *Server) serveBuiltin(m *dispatch.Method, stream grpc.ServerStream) error {
+	if m.Unary == nil {
+		return m.Stream(m.Impl, stream)
+	}
+	// gRPC applies its stream interceptor only to methods that stream.
+	return s.endWithServer(m.Impl, stream, m.Info, func(srv any, stream grpc.ServerStream) error {
+		receive := stream.RecvMsg
+		if m.Input.Descriptor().Fields().Len() == 0 { // GetTime has no limit, so a client must not keep it waiting
+			receive = func(any) error { return nil }
+		}
+		out, err := m.Unary(srv, stream.Context(), receive, nil)
+		if err != nil {
+			return err
+		}
+		return stream.SendMsg(out)
+	})
+}
+
 // endWithServer limits health and reflection calls, and ends them when the server drains; a client could otherwise
 // keep them open indefinitely. Application streams are allowed to finish.
-func (s *Gateway) endWithServer(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	if !dispatch.IsBuiltin(info.FullMethod) {
+func (s *Server) endWithServer(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+	if !isBuiltin(info.FullMethod) {
 		return next(srv, stream)
 	}
-	remote := dispatch.NewRemoteStream(stream)
-	remote.Who = dispatch.UnauthenticatedClient(s.calls.Peers.RemoteConn(stream.Context()).From) // behind any proxy
-	reservation, st := s.calls.Admission.Reserve(remote.Who.Account, admission.Cost{admission.Probes: 1})
+	remote := newRemoteStream(stream)
+	remote.who = dispatch.UnauthenticatedClient(s.calls.Peers.RemoteConn(stream.Context()).From) // behind any proxy
+	reservation, st := s.calls.Admission.Reserve(remote.who.Account, admission.Cost{admission.Probes: 1})
 	if st != nil {
 		return st.Err()
 	}
 	if !info.IsClientStream {
-		remote.ReceiveTimeout = s.calls.Config.DefaultTimeout
+		remote.receiveTimeout = s.calls.Config.DefaultTimeout
 	}
 	watch := &builtinStream{ServerStream: remote}
 	done := make(chan error, 1)
