@@ -3,7 +3,6 @@ package indexing
 import (
 	"context"
 	"math"
-	"slices"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
@@ -20,7 +19,10 @@ import (
 
 const (
 	// batchSize is the number of entries that one transaction corrects. A build runs one transaction at a time.
-	batchSize        = 100
+	// A smaller one costs more for its commits and loads, and a larger one makes other transactions wait too long.
+	batchSize = 500
+	// pacedBatchSize replaces batchSize if an operator has limited the rate, to disturb other transactions less.
+	pacedBatchSize   = 100
 	progressInterval = 2 * time.Second
 	// reportDelay is enough time for the workers to report a build's last changes. If it is not, a pass is wasted.
 	reportDelay = 300 * time.Millisecond
@@ -84,8 +86,10 @@ func (d *driver) build(ctx context.Context, x *rkcyv1.IndexState) (cutNumber uin
 	if err != nil {
 		return 0, err
 	}
+	untouched := left == 0 && x.GetPhase() == rkcyv1.IndexState_PHASE_BUILDING // a rebuild has its entries already
 	for fewest, futile := int64(math.MaxInt64), 0; futile < maxFutilePasses; {
-		c, err := b.compare(ctx)
+		c, err := b.compare(ctx, untouched)
+		untouched = false
 		if err == nil && c.Differences > 0 {
 			err = b.correctAll(ctx)
 		}
@@ -105,14 +109,14 @@ func (d *driver) build(ctx context.Context, x *rkcyv1.IndexState) (cutNumber uin
 		"rows of %s differ from the instances that the processors have; \"db verify %[1]s\" finds them", x.GetOf())
 }
 
-// compare compares the index with the rows once, and saves the differences.
-func (b *builder) compare(ctx context.Context) (*pg.Comparison, error) {
+// compare compares the index with the rows once, and saves the differences. differs says that some are expected.
+func (b *builder) compare(ctx context.Context, differs bool) (*pg.Comparison, error) {
 	x := b.index
 	at, err := b.awaitDatabase(ctx, x)
 	if err != nil {
 		return nil, err
 	}
-	c := &pg.Comparison{Index: x.GetName(), From: at, Save: true, Progress: func(rows int64) {
+	c := &pg.Comparison{Index: x.GetName(), From: at, Save: true, Differs: differs, Progress: func(rows int64) {
 		x.Done, x.Total = rows, 0
 		b.publish(ctx)
 	}}
@@ -138,14 +142,20 @@ func (b *builder) correctAll(ctx context.Context) error {
 		if len(some) == 0 {
 			return supervise.Sleep(ctx, reportDelay)
 		}
-		for batch := range slices.Chunk(some, batchSize) {
+		for len(some) > 0 {
+			rate, size := b.State().Index(x.GetName()).GetPace().GetRate(), batchSize
+			if rate > 0 {
+				size = pacedBatchSize
+			}
+			batch := some[:min(size, len(some))]
+			some = some[len(batch):]
 			b.publish(ctx)
 			began := time.Now()
 			if err := correct(ctx, b.runner, x, batch); err != nil {
 				return err
 			}
 			x.Done += int64(len(batch))
-			if rate := b.State().Index(x.GetName()).GetPace().GetRate(); rate > 0 {
+			if rate > 0 {
 				share := time.Duration(len(batch)) * time.Second / time.Duration(rate)
 				_ = supervise.Sleep(ctx, share-time.Since(began)) // the next call fails if ctx has ended
 			}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"hash/maphash"
 	"slices"
 
 	"github.com/jackc/pgx/v5"
@@ -59,6 +60,8 @@ type Comparison struct {
 	From storageapi.Position
 	// Save keeps the differences in the database, for TakeDifferences. If there are none, it sets IndexMark.Compared.
 	Save bool
+	// Differs says that differences are expected. Otherwise Run first tries to rule them out, which is cheaper than to find them.
+	Differs bool
 	// Progress, if set, is called with the number of rows that have been read.
 	Progress func(rows int64)
 
@@ -87,7 +90,6 @@ func (c *Comparison) Run(ctx context.Context, t *Target) error {
 		var at storageapi.Position
 		work := &pgx.Batch{}
 		work.Queue(longRead)
-		work.Queue(createEntries)
 		queueReadPosition(work, &at)
 		// A row that row-level security hides would look like a difference, too.
 		tbl.QueueVisible(work)
@@ -102,31 +104,61 @@ func (c *Comparison) Run(ctx context.Context, t *Target) error {
 			return err
 		}
 		c.CutNumber = at.CutNumber
-		if err := c.collectEntries(ctx, tx, index); err != nil {
+		if err := c.compare(ctx, tx, index); err != nil {
 			return err
 		}
-		if c.Save {
-			tag, err := tx.Exec(ctx, saveDifferences, c.Index)
-			c.Differences = tag.RowsAffected()
-			// A row that the index cannot hold need not cause a difference, so both are checked. The saved cut tells
-			// promoteMarks that the build has compared this database.
-			if err == nil && c.Differences == 0 && c.Violation == nil {
-				_, err = tx.Exec(ctx, saveAgreement, c.Index, c.CutNumber)
-			}
-			return err
-		}
-		var key string
-		rows, _ := tx.Query(ctx, selectDifferences, maxExamples) // ForEachRow returns the error
-		_, err := pgx.ForEachRow(rows, []any{&c.Differences, &key}, func() error {
-			c.Keys = slices.Compact(append(c.Keys, key))
+		// A row that the index cannot hold need not cause a difference, so both are checked. The saved cut tells
+		// promoteMarks that the build has compared this database.
+		if !c.Save || c.Differences > 0 || c.Violation != nil {
 			return nil
-		})
+		}
+		_, err := tx.Exec(ctx, saveAgreement, c.Index, c.CutNumber)
 		return err
 	})
 	if err != nil {
 		return pgtable.LoadError(c.Index, err)
 	}
 	return nil
+}
+
+// compare finds the differences in the snapshot of tx, and saves them if c.Save is set.
+func (c *Comparison) compare(ctx context.Context, tx pgx.Tx, index rkcyimpl.Mapping) error {
+	if !c.Differs {
+		if same, err := c.agrees(ctx, tx, index); same || err != nil {
+			return err
+		}
+	}
+	if err := c.collectEntries(ctx, tx, index); err != nil {
+		return err
+	}
+	if c.Save {
+		tag, err := tx.Exec(ctx, saveDifferences, c.Index)
+		c.Differences = tag.RowsAffected()
+		return err
+	}
+	var key string
+	rows, _ := tx.Query(ctx, selectDifferences, maxExamples) // ForEachRow returns the error
+	_, err := pgx.ForEachRow(rows, []any{&c.Differences, &key}, func() error {
+		c.Keys = slices.Compact(append(c.Keys, key))
+		return nil
+	})
+	return err
+}
+
+// agrees reports whether the index has exactly the entries of the rows. It compares the sums of their hashes, so nothing
+// has to be stored or sorted. The seed is random, so no data can make different entries agree, except by a chance of 2^-64.
+func (c *Comparison) agrees(ctx context.Context, tx pgx.Tx, index rkcyimpl.Mapping) (bool, error) {
+	type entry struct{ value, order, key string }
+	seed, sums := maphash.MakeSeed(), map[bool]uint64{}
+	err := c.scanEntries(ctx, tx, index, func(rows indexedRows, stale bool) error {
+		var sum uint64
+		for i, key := range rows.keys {
+			sum += maphash.Comparable(seed, entry{rows.values[i], string(rows.orders[i]), key})
+		}
+		sums[stale] += sum
+		return nil
+	})
+	return sums[true] == sums[false], err
 }
 
 // IsIncomparable reports whether an error of Comparison.Run or Orphans is due to a state that "status" or the comparison
@@ -163,12 +195,35 @@ func TakeDifferences(ctx context.Context, t *Target, index string) (some []Diffe
 	return some, nil
 }
 
-// collectEntries adds the entries that an index has, and those that it should have, to the temporary table.
+// collectEntries adds the entries that an index has, and those that it should have, to a new temporary table.
 func (c *Comparison) collectEntries(ctx context.Context, tx pgx.Tx, index rkcyimpl.Mapping) error {
-	insert := func(rows indexedRows, stale bool) error {
-		_, err := tx.Exec(ctx, insertEntries, rows.values, rows.orders, rows.keys, stale)
+	if _, err := tx.Exec(ctx, createEntries); err != nil {
 		return err
 	}
+	err := c.scanEntries(ctx, tx, index, func(rows indexedRows, stale bool) error {
+		_, err := tx.Exec(ctx, insertEntries, rows.values, rows.orders, rows.keys, stale)
+		return err
+	})
+	if err != nil || !index.Index.Unique() {
+		return err
+	}
+	// Two rows with one value would only show as a missing entry, which no correction can add.
+	var one, other string
+	err = tx.QueryRow(ctx, selectDuplicate).Scan(&one, &other)
+	if errors.Is(err, pgx.ErrNoRows) {
+		return nil
+	}
+	if err == nil {
+		c.Violation = ErrDuplicate(index, one, other)
+	}
+	return err
+}
+
+// scanEntries passes the entries that an index should have to add, in batches, and then those that it has, as stale ones.
+func (c *Comparison) scanEntries(
+	ctx context.Context, tx pgx.Tx, index rkcyimpl.Mapping, add func(rows indexedRows, stale bool) error,
+) error {
+	c.Rows = 0
 	if err := scanInstances(ctx, tx, index.Index.Of, nil, func(keys []string, instances []proto.Message) error {
 		var rows indexedRows
 		for i, key := range keys {
@@ -179,36 +234,32 @@ func (c *Comparison) collectEntries(ctx context.Context, tx pgx.Tx, index rkcyim
 		if c.Progress != nil {
 			c.Progress(c.Rows)
 		}
-		return insert(rows, false)
+		return add(rows, false)
 	}); err != nil {
 		return err
 	}
-	if !index.Index.Unique() {
-		type page struct {
-			Key     string
-			Content []byte
+	// The second column has the owner of a unique value, or the entries of a page.
+	type stored struct {
+		key     string
+		content []byte
+	}
+	scan := func(row pgx.CollectableRow) (s stored, _ error) {
+		err := row.Scan(&s.key, &s.content)
+		return s, err
+	}
+	return inBatches(ctx, tx, selectColumns(index, nil), scan, func(batch []stored) error {
+		var rows indexedRows
+		for _, s := range batch {
+			if index.Index.Unique() {
+				rows.append(s.key, []byte{}, string(s.content))
+				continue
+			}
+			for e := range indextree.Entries(s.content) {
+				rows.append(indextree.RootOf(s.key), e.Order, string(e.Key))
+			}
 		}
-		return inBatches(ctx, tx, "SELECT value, entries FROM "+pgtable.NameOf(index), pgx.RowToStructByPos[page],
-			func(pages []page) error {
-				var rows indexedRows
-				for _, p := range pages {
-					for e := range indextree.Entries(p.Content) {
-						rows.values, rows.orders, rows.keys = append(rows.values, indextree.RootOf(p.Key)),
-							append(rows.orders, e.Order), append(rows.keys, string(e.Key))
-					}
-				}
-				return insert(rows, true)
-			})
-	}
-	// Two rows with one value would only show as a missing entry, which no correction can add.
-	var one, other string
-	if err := tx.QueryRow(ctx, selectDuplicate).Scan(&one, &other); err == nil {
-		c.Violation = ErrDuplicate(index, one, other)
-	} else if !errors.Is(err, pgx.ErrNoRows) {
-		return err
-	}
-	_, err := tx.Exec(ctx, "INSERT INTO pg_temp.rkcy_entry SELECT value, '', owner, true FROM "+pgtable.NameOf(index))
-	return err
+		return add(rows, true)
+	})
 }
 
 // ErrDuplicate returns the error for two rows that have the same value in a unique field.

@@ -62,9 +62,13 @@ type indexedRows struct {
 func (r *indexedRows) add(index rkcyimpl.Mapping, key string, m proto.Message) error {
 	value, order, err := PositionIn(index, key, m)
 	if err == nil && value != "" {
-		r.keys, r.values, r.orders = append(r.keys, key), append(r.values, value), append(r.orders, order)
+		r.append(value, order, key)
 	}
 	return err
+}
+
+func (r *indexedRows) append(value string, order []byte, key string) {
+	r.keys, r.values, r.orders = append(r.keys, key), append(r.values, value), append(r.orders, order)
 }
 
 // PositionIn returns the unique value of an instance or the key of the root of its list, and its sort key. The value is
