@@ -38,6 +38,8 @@ type Filter struct {
 	Listed int
 
 	matches predicate
+	// ranges has at most one element for each operand.
+	ranges []Range
 }
 
 type predicate = func(protoreflect.Message) bool
@@ -116,6 +118,9 @@ func (f *Filter) compile(md protoreflect.MessageDescriptor, c Condition, require
 	want, err := o.parse(c.Value)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", c.Path.Name, err)
+	}
+	if required {
+		f.narrow(o, c.Operator, want)
 	}
 	accepts := map[string][3]bool{ // for less, equal and greater
 		"<": {true, false, false}, "<=": {true, true, false}, ">": {false, false, true}, ">=": {false, true, true},
