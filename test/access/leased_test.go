@@ -19,7 +19,7 @@ import (
 )
 
 // The edge's cache still has the membership when the second read begins.
-func TestRemovalAppliesToTheNextLeasedRead(t *testing.T) {
+func TestRemovalAppliesToTheNextDirectRead(t *testing.T) {
 	w := startTeam(t, platformtest.Config{})
 	read := func() (*call, codes.Code) {
 		c, st := w.grpc(t, w.owner, teamv1.Team_ReadInvoice_FullMethodName, &teamv1.Ref{Id: "acme"})
@@ -37,7 +37,7 @@ func TestRemovalAppliesToTheNextLeasedRead(t *testing.T) {
 
 // Transactions commit between the read of an invoice and that of its reader's membership. The result must be one that
 // the reader was allowed to see at some moment.
-func TestLeasedReadPairsInstanceWithMembership(t *testing.T) {
+func TestDirectReadPairsInstanceWithMembership(t *testing.T) {
 	rules, err := access.NewRules(teamv1.NewMember(nil), teamv1.NewInvoice(nil))
 	if err != nil {
 		t.Fatal(err)

@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -239,14 +240,14 @@ func TestTeamDuringFailover(t *testing.T) {
 	for _, p := range w.Processors {
 		p.Freeze()
 	}
-	ended(codes.Unavailable)
 	c := &call{method: method(listMethod), request: &edgev1.ListRequest{Concern: teamv1.DocConcern, Filter: ofAcme}}
-	if st := w.send(t, protocols()[0], who, c); st.Code() != codes.Unavailable {
-		t.Errorf("a list while nobody owns the membership: %v; want UNAVAILABLE", st.Err())
-	}
+	testkit.Until(t, "a list is unavailable while nobody owns the membership", func() bool {
+		return w.send(t, protocols()[0], who, c).Code() == codes.Unavailable
+	})
 	w.Processors[1].Thaw()
 	run(w, teamv1.MemberDelete(memberKey("acme", who.Name)))
 	w.Processors[0].Thaw() // it may still have the membership in its cache
+	ended(codes.PermissionDenied)
 	who.markers = nil
 	w.wantShutOut(t, who)
 }
@@ -281,7 +282,7 @@ func (w *world) followEverywhere(t *testing.T, who caller) (ended func(want code
 	return func(want codes.Code) {
 		t.Helper()
 		for _, result := range results {
-			// On a busy machine, the edge may have lost track of the membership first.
+			// A live query may have other tenants, so its client is told to subscribe again.
 			if st := <-result; st.Code() != want && st.Code() != codes.Unavailable {
 				t.Errorf("a stream has ended with %v; want %v", st.Err(), want)
 			}

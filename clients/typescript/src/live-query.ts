@@ -1,8 +1,8 @@
-import { type DescMessage, type DescMethodUnary, equals, type MessageInitShape, type MessageShape, toBinary } from "@bufbuild/protobuf";
+import { create, type DescMessage, type DescMethodUnary, equals, type MessageInitShape, type MessageShape, toBinary } from "@bufbuild/protobuf";
 import { anyUnpack } from "@bufbuild/protobuf/wkt";
 import { Code } from "@connectrpc/connect";
 import { EdgeError, fromStatus, localError } from "./errors.js";
-import { PushService, type QueryEvent, QueryEventSchema } from "./gen/rkcy/edge/v1/push_pb.js";
+import { type Difference, PushService, type QueryEvent, QueryEventSchema } from "./gen/rkcy/edge/v1/push_pb.js";
 import { Live, type LiveState, type Subscriptions } from "./live.js";
 import { snapshot } from "./request.js";
 
@@ -33,7 +33,7 @@ export class LiveQuery<O extends DescMessage> extends Live<QuerySnapshot<Message
     super(subscriptions, loadingQuery, signal, {
       follow(streams, begin, options) {
         request ??= toBinary(method.input, snapshot(method.input, input)); // here, so that an invalid one fails the query
-        const query = { service: method.parent.typeName, method: method.name, request };
+        const query = { service: method.parent.typeName, method: method.name, request, differences: true };
         const attempt = (heartbeatMs: number) => {
           begin();
           return { ...query, heartbeatMs };
@@ -41,7 +41,8 @@ export class LiveQuery<O extends DescMessage> extends Live<QuerySnapshot<Message
         return streams.follow(PushService.method.subscribeQuery, attempt, options);
       },
       isHeartbeat: (event: QueryEvent) => event.heartbeat,
-      apply(event: QueryEvent) {
+      apply(received: QueryEvent) {
+        const event = received.difference ? applyDifference(latest?.event, received.difference) : received;
         // A reopened stream can start with the event that the last one ended with. The value then stays the same object.
         if (!latest || !equals(QueryEventSchema, latest.event, event)) {
           latest = { event, snapshot: toSnapshot(method.output, event) };
@@ -55,6 +56,22 @@ export class LiveQuery<O extends DescMessage> extends Live<QuerySnapshot<Message
   async until(condition: (value: MessageShape<O>) => boolean = () => true): Promise<MessageShape<O>> {
     return (await this.untilSnapshot(({ value }) => condition(value!))).value!;
   }
+}
+
+/** Returns the event that a difference from the last one stands for. */
+function applyDifference(last: QueryEvent | undefined, { pieces }: Difference): QueryEvent {
+  const before = last?.response;
+  if (!before || pieces.some(({ offset, length }) => offset + length > before.value.length)) {
+    throw localError(Code.Internal, "the edge has sent a difference that does not fit the last response");
+  }
+  const value = new Uint8Array(pieces.reduce((size, { data, length }) => size + data.length + length, 0));
+  let at = 0;
+  for (const { data, offset, length } of pieces) {
+    value.set(data, at);
+    value.set(before.value.subarray(offset, offset + length), at + data.length);
+    at += data.length + length;
+  }
+  return create(QueryEventSchema, { response: { typeUrl: before.typeUrl, value } });
 }
 
 function toSnapshot<O extends DescMessage>(schema: O, { response, error }: QueryEvent): QuerySnapshot<MessageShape<O>> {

@@ -8,6 +8,7 @@ import {
   ListEventSchema,
   QueryEventSchema,
   SubscribeListRequestSchema,
+  SubscribeQueryRequestSchema,
 } from "../src/gen/rkcy/edge/v1/push_pb.js";
 import { Code, type ListSnapshot } from "../src/index.js";
 import { account, change, failure, Queue, setup } from "./fake.js";
@@ -58,6 +59,21 @@ test("sync returns although the write has changed nothing, and notifies no liste
   (await calls.next()).send(QueryEventSchema, { response: account(1) });
   await synced;
   assert.equal(query.snapshot(), before);
+});
+
+test("a live query asks for differences, and applies them to its last response", async (t) => {
+  const { client, calls } = await setup(t);
+  const query = client.liveQuery(Bank.method.inspect, { id: "a" });
+  const call = await calls.next();
+  const after = account(2);
+  call.send(QueryEventSchema, { response: account(1) });
+  await query.until();
+  assert.ok(call.input(SubscribeQueryRequestSchema).differences);
+  const pieces = [{ length: 1 }, { data: after.value.slice(1) }]; // both begin with the tag of the balance
+  call.send(QueryEventSchema, { difference: { pieces } });
+  await query.until((value) => value.balance === 2n);
+  call.send(QueryEventSchema, { difference: { pieces: [{ offset: 1, length: after.value.length }] } });
+  assert.equal((await failure(query.until(() => false))).code, Code.Internal);
 });
 
 test("sync does not trust a request that precedes it, and concurrent calls share the next", async (t) => {

@@ -105,14 +105,8 @@ func (rs *Rules) Message(name protoreflect.FullName) *Rule {
 //
 // Instances whose rule follows memberships are removed, unless c has been resolved for their tenant.
 func (rs *Rules) Filter(c txn.Caller, m proto.Message) proto.Message {
-	m, _ = rs.FilterResolving(c, nil, m) // only a Resolver can fail
+	m, _, _ = View{Rules: rs, Caller: c}.Response(Response{Message: m}) // only a Resolver can fail
 	return m
-}
-
-// FilterResolving is like Filter, but resolves the caller for each instance. resolve may be nil.
-func (rs *Rules) FilterResolving(c txn.Caller, resolve Resolver, m proto.Message) (proto.Message, error) {
-	m, _, err := rs.FilterResponse(c, resolve, Response{Message: m})
-	return m, err
 }
 
 // viewer is the caller for whom a message is filtered.
@@ -122,6 +116,8 @@ type viewer struct {
 	*resolution
 	// decisions, if not nil, records the results of levelOf.
 	decisions *Decisions
+	// inPlace is true if the message may be modified.
+	inPlace bool
 }
 
 type resolution struct {
@@ -131,12 +127,12 @@ type resolution struct {
 }
 
 func (v viewer) levelOf(rule *Rule, instance proto.Message) Level {
-	if v.resolution != nil && v.err == nil { // after an error, FilterResponse discards the result
+	if v.resolution != nil && v.err == nil { // after an error, View.Response discards the result
 		v.Caller, v.err = v.resolve.Caller(v.Caller, rule, instance)
 	}
 	level := rule.Level(v.Caller, instance)
 	if v.decisions != nil {
-		v.decisions.list = append(v.decisions.list, decision{rule, instance, level})
+		v.decisions.add(v.Name, rule, instance, level)
 	}
 	return level
 }
@@ -212,7 +208,9 @@ func (rs *Rules) filter(c viewer, m protoreflect.Message) (out protoreflect.Mess
 		if level == None {
 			return nil, true
 		}
-		if level == Shared && p.rule.needsMask(m) {
+		if level == Shared && c.inPlace {
+			p.rule.clearPrivate(m)
+		} else if level == Shared && p.rule.needsMask(m) {
 			m, changed = p.rule.maskedCopy(m), true
 		}
 	}
@@ -265,9 +263,16 @@ func (rs *Rules) filterField(c viewer, m protoreflect.Message, fd protoreflect.F
 	}
 	switch value := m.Get(fd); {
 	case fd.IsList():
-		out = m.NewField(fd)
-		for i := range value.List().Len() {
-			if v := visible(value.List().Get(i)); v.IsValid() {
+		list := value.List()
+		for i := range list.Len() {
+			v := visible(list.Get(i))
+			if changed && !out.IsValid() { // the list is copied only from its first change on
+				out = m.NewField(fd)
+				for earlier := range i {
+					out.List().Append(list.Get(earlier))
+				}
+			}
+			if changed && v.IsValid() {
 				out.List().Append(v)
 			}
 		}

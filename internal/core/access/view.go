@@ -9,8 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// View is what one caller sees of instances: an end user what the rules allow, and staff all but the sensitive fields. Reads,
-// lists and streams all show their instances through it.
+// View is what one caller sees of instances: an end user what the rules allow, and staff all but the sensitive fields. Methods,
+// reads, lists and streams all show their instances through it.
 type View struct {
 	Rules  *Rules
 	Caller txn.Caller

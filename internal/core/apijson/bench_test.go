@@ -41,7 +41,7 @@ func BenchmarkSeatMap(b *testing.B) {
 	}
 	step("validate", func() error { return codec.UnmarshalUntrusted(raw, &theaterv1.SeatList{}) })
 	step("mask", func() error {
-		_, err := rules.FilterResolving(txn.Caller{EndUser: true, Name: "ann"}, nil, seats)
+		_, _, err := access.View{Rules: rules, Caller: txn.Caller{EndUser: true, Name: "ann"}}.Response(access.Response{Message: seats})
 		return err
 	})
 	step("encode", func() error {

@@ -45,10 +45,12 @@ type Audience struct {
 	bytes   int
 }
 
+// SharersFit reports whether one run can check the roles of that many names, which have that many bytes together.
+func SharersFit(names, bytes int) bool { return names <= maxSharers && bytes <= maxSharerBytes }
+
 // Invite makes the run check the roles of c too, if there is room.
 func (a *Audience) Invite(c txn.Caller) {
-	hasRoom := len(a.Sharers) < maxSharers && a.bytes+len(c.Name) <= maxSharerBytes
-	if hasRoom && !a.Invited(c) {
+	if SharersFit(len(a.Sharers)+1, a.bytes+len(c.Name)) && !a.Invited(c) {
 		a.Sharers = append(a.Sharers, c.Name)
 		a.bytes += len(c.Name)
 	}
@@ -75,9 +77,38 @@ func (a *Audience) Includes(c txn.Caller, reads *rkcyv1.ReadSet) bool {
 	return true
 }
 
-// RolesOf returns a text that is equal for the callers for whom the run's role checks have had equal results. It only
-// suggests who should try to share the next run.
-func (a *Audience) RolesOf(c txn.Caller, reads *rkcyv1.ReadSet) (_ string, known bool) {
+// Regrouping says where a caller belongs after a run.
+type Regrouping int
+
+const (
+	// Served means that the caller may have the run's outcome.
+	Served Regrouping = iota
+	// OtherRoles means that it should try again with those who have its roles.
+	OtherRoles
+	// Unchecked means that the run has had no room to read its roles.
+	Unchecked
+	// Alone means that no run of another caller would serve it.
+	Alone
+)
+
+// Place regroups a caller after a run, whose read set may be nil. roles is equal for the callers for whom the run's role checks
+// have had equal results, and empty if those are unknown. It only suggests who should try to share the next run.
+func (a *Audience) Place(c txn.Caller, reads *rkcyv1.ReadSet) (_ Regrouping, roles string) {
+	roles, known := a.rolesOf(c, reads)
+	switch {
+	case a.Includes(c, reads):
+		return Served, roles
+	case reads == nil || reads.GetCaller():
+		return Alone, roles
+	case known:
+		return OtherRoles, roles
+	case !a.Invited(c):
+		return Unchecked, roles
+	}
+	return Alone, roles
+}
+
+func (a *Audience) rolesOf(c txn.Caller, reads *rkcyv1.ReadSet) (_ string, known bool) {
 	var parts []string
 	for _, check := range reads.GetRoles() {
 		role, known := a.roleIn(check, c)

@@ -3,6 +3,7 @@ package livelist
 import (
 	"context"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/stream"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -46,7 +47,7 @@ func (t *tracker) awaitAcknowledged(ctx context.Context) error {
 func (t *tracker) isStale(w *window) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return Overdue(t.changes.Unconfirmed()) || Overdue(t.cuts.held) || Overdue(w.short)
+	return stream.Overdue(t.changes.Unconfirmed()) || stream.Overdue(t.cuts.held) || stream.Overdue(w.short)
 }
 
 // reload loads a window that has reached its maximum age. It thus finds the rows that have not come through the log, such
@@ -55,7 +56,7 @@ func (t *tracker) reload(w *window) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if w.ctx.Err() == nil {
-		w.expiry.Reset(MaxAge())
+		w.expiry.Reset(stream.MaxAge())
 		t.load(w)
 	}
 }

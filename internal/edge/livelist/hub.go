@@ -39,6 +39,12 @@ type Database interface {
 		each func(key string, instance *rkcyv1.Instance, rejected bool) bool) (storageapi.Position, error)
 }
 
+// Client is the receiver of a live list. See stream.Stream for its methods.
+type Client interface {
+	Send(event any) error
+	Start(stale func() bool)
+}
+
 // Config configures a Hub.
 type Config struct {
 	Database Database
@@ -88,9 +94,9 @@ func (h *Hub) Close() {
 	h.running.Wait()
 }
 
-// Subscribe passes the events of a live list to send, as the caller in ctx may see them. Each is a *dispatch.Prepared.
+// Subscribe passes the events of a live list to a client, as the caller in ctx may see them. Each is a *dispatch.Prepared.
 // It returns only when ctx is done or the list fails. It clears in.After.
-func (h *Hub) Subscribe(ctx context.Context, in *edgev1.SubscribeListRequest, beat Heartbeat, send func(any) error) error {
+func (h *Hub) Subscribe(ctx context.Context, in *edgev1.SubscribeListRequest, out Client) error {
 	caller := access.CallerFrom(ctx)
 	if err := h.cfg.Rules.CheckOpen(caller, in.GetConcern()); err != nil {
 		return err
@@ -102,7 +108,7 @@ func (h *Hub) Subscribe(ctx context.Context, in *edgev1.SubscribeListRequest, be
 		return txn.Errorf(errcode.InvalidArgument, "after: it has %d positions, but a list has at most %d rows",
 			n, maxLimit).With(errdetail.Field, "after")
 	}
-	err := h.stream(ctx, in, caller, beat, send)
+	err := h.follow(ctx, in, caller, out)
 	if _, ours := errors.AsType[*txn.Error](err); !ours || !caller.EndUser {
 		return err
 	}
@@ -113,8 +119,8 @@ func (h *Hub) Subscribe(ctx context.Context, in *edgev1.SubscribeListRequest, be
 	return public
 }
 
-// stream sends the updates of a list until it fails. A subscriber that falls behind skips to the latest state.
-func (h *Hub) stream(ctx context.Context, in *edgev1.SubscribeListRequest, caller txn.Caller, beat Heartbeat, send func(any) error) error {
+// follow sends the updates of a list until it fails. A subscriber that falls behind skips to the latest state.
+func (h *Hub) follow(ctx context.Context, in *edgev1.SubscribeListRequest, caller txn.Caller, out Client) error {
 	concern, rules := in.GetConcern(), h.cfg.Rules
 	selection, err := h.cfg.Database.Selection(concern, in.GetFilter(), in.GetOrderBy(), rules, caller)
 	if err != nil {
@@ -138,18 +144,20 @@ func (h *Hub) stream(ctx context.Context, in *edgev1.SubscribeListRequest, calle
 		return err
 	}
 	defer t.leave(w, sub)
-	beat.Stale = func() bool { return t.isStale(w) }
 	v := viewer{concern: concern, rules: rules, caller: caller, window: w, turn: sub.account.NewTurn(), logger: h.cfg.Logger}
 	update, err := v.resume(ctx, in.GetAfter(), s)
 	if err != nil {
 		return err
 	}
 	in.After = nil // the request lives as long as its stream, and the positions take ten times their encoded size
-	for s.err == nil {
-		if err := v.send(ctx, update, s, send); err != nil {
+	for first := true; s.err == nil; first = false {
+		if err := v.send(ctx, update, s, out.Send); err != nil {
 			return err
 		}
-		update, v.beat = nil, beat
+		if first {
+			out.Start(func() bool { return t.isStale(w) })
+		}
+		update = nil
 		select {
 		case <-s.replaced:
 			time.Sleep(w.pace.Reserve().Delay()) // at most one interval for each other subscriber
@@ -158,10 +166,6 @@ func (h *Hub) stream(ctx context.Context, in *edgev1.SubscribeListRequest, calle
 				update = next.since(s)
 			}
 			s = next
-		case <-beat.Due:
-			if err := beat.Beat(); err != nil {
-				return err
-			}
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}

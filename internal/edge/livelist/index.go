@@ -17,6 +17,8 @@ type index struct {
 	byTerm map[string]*operand
 	// byKey holds the instances that are in a window.
 	byKey map[string]*listed
+	// candidates is scratch space for dispatch.
+	candidates []*window
 }
 
 type windowSet = map[*window]struct{}
@@ -30,7 +32,7 @@ type term struct {
 
 type operand struct {
 	read    func(protoreflect.Message) any
-	byValue map[any]windowSet
+	byValue map[any]*bucket
 }
 
 // listed is an instance that is in at least one window. They share its row, unless their loads disagree.
@@ -61,21 +63,14 @@ func (w *window) terms() (terms []term) {
 	case w.audience.EndUser && w.rule.HasListScope(w.audience):
 		return []term{ruleTerm(w.rule.ListScope(w.audience))}
 	}
-	// Every row satisfies this term, so the window is offered every change.
+	// Every row satisfies this term, so only a range can spare the window a change.
 	return []term{{read: func(protoreflect.Message) any { return nil }}}
 }
 
 // set replaces the entries of a window, which must be sorted and as of the tracker's cut, and adds it to the index.
 func (x *index) set(w *window, entries []entry, bound pgtype.SortKey) {
-	for _, t := range w.terms() {
-		if x.byTerm[t.operand] == nil {
-			x.byTerm[t.operand] = &operand{t.read, map[any]windowSet{}}
-		}
-		byValue := x.byTerm[t.operand].byValue
-		if byValue[t.value] == nil {
-			byValue[t.value] = windowSet{}
-		}
-		byValue[t.value][w] = struct{}{}
+	if !w.indexed {
+		x.add(w)
 	}
 	for i, e := range entries {
 		known := x.byKey[e.key]
@@ -94,16 +89,31 @@ func (x *index) set(w *window, entries []entry, bound pgtype.SortKey) {
 	w.entries, w.bound = entries, bound
 }
 
+func (x *index) add(w *window) {
+	w.indexed = true
+	terms := w.terms()
+	for _, t := range terms {
+		if x.byTerm[t.operand] == nil {
+			x.byTerm[t.operand] = &operand{t.read, map[any]*bucket{}}
+		}
+		byValue := x.byTerm[t.operand].byValue
+		if byValue[t.value] == nil {
+			byValue[t.value] = &bucket{}
+		}
+		byValue[t.value].add(w, len(terms) <= maxRangedTerms)
+	}
+}
+
 // remove removes a window, which need not have been added.
 func (x *index) remove(w *window) {
 	x.clear(w)
+	w.indexed = false
 	for _, t := range w.terms() {
 		o := x.byTerm[t.operand]
-		if o == nil {
+		if o == nil || o.byValue[t.value] == nil {
 			continue
 		}
-		delete(o.byValue[t.value], w)
-		if len(o.byValue[t.value]) == 0 {
+		if empty := o.byValue[t.value].remove(w); empty {
 			delete(o.byValue, t.value)
 		}
 		if len(o.byValue) == 0 {
@@ -128,12 +138,15 @@ func (x *index) dispatch(r *row, changed windowSet, charge func(w *window, began
 		return
 	}
 	for _, o := range x.byTerm {
-		windows := o.byValue[o.read(&r.fields)]
+		x.candidates = o.byValue[o.read(&r.fields)].appendCandidates(x.candidates[:0], &r.fields)
 		began = time.Now() // these windows must not pay for the operands of others
-		for w := range windows {
-			x.insert(w, r, changed)
-			began = charge(w, began)
+		for _, w := range x.candidates {
+			if w.indexed { // one that has several terms may have been removed meanwhile
+				x.insert(w, r, changed)
+				began = charge(w, began)
+			}
 		}
+		clear(x.candidates)
 	}
 }
 

@@ -326,12 +326,12 @@ func TestSubscriberPaysForEvaluatingChanges(t *testing.T) {
 func TestRunningListDoesNotRetainThePositionsOfItsRequest(t *testing.T) {
 	run(t, nil, func(t *testing.T, _ *world, h *livelist.Hub) {
 		in := &edgev1.SubscribeListRequest{Concern: name, After: map[string]string{"gone": "x"}}
-		err := h.Subscribe(t.Context(), in, livelist.Heartbeat{}, func(e any) error {
+		err := h.Subscribe(t.Context(), in, quiet(func(e any) error {
 			if in.GetAfter() != nil {
 				t.Errorf("got %v while the request is %v", e, in)
 			}
 			return txn.Errorf(errcode.Cancelled, "done")
-		})
+		}))
 		wantCode(t, err, errcode.Cancelled)
 	})
 }
@@ -561,7 +561,7 @@ func TestForgedPositionsRevealNothing(t *testing.T) {
 		}
 		wantCode(t, c.subscribe(h).failure(), errcode.InvalidArgument)
 		err := h.Subscribe(txn.WithCaller(t.Context(), user("bob")), &edgev1.SubscribeListRequest{Concern: "other"},
-			livelist.Heartbeat{}, nil)
+			nil)
 		wantCode(t, err, errcode.PermissionDenied)
 	})
 }

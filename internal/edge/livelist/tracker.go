@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
+	"github.com/rocketcycle/rocketcycle/internal/edge/stream"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/logreader"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -350,7 +351,7 @@ func (t *tracker) join(sub *subscriber, fresh *window) (w *window, s *state, cur
 		w.ctx, w.cancel = context.WithCancel(t.ctx)
 		// The empty state is only something to wait on: open returns the one that replaces it.
 		w.replace(&state{})
-		w.expiry = time.AfterFunc(MaxAge(), func() { t.reload(fresh) })
+		w.expiry = time.AfterFunc(stream.MaxAge(), func() { t.reload(fresh) })
 		t.load(w)
 	}
 	w.subscribers[sub] = struct{}{}

@@ -111,9 +111,8 @@ type viewer struct {
 	rules   *access.Rules
 	caller  txn.Caller
 	window  *window
-	// turn pays for masking and encoding. beat is the zero value during the first update.
+	// turn pays for masking and encoding.
 	turn   *budget.Turn
-	beat   Heartbeat
 	logger *slog.Logger
 }
 
@@ -122,7 +121,7 @@ func (v viewer) resume(ctx context.Context, after map[string]string, s *state) (
 	if len(after) == 0 {
 		return s.since(&state{}), nil
 	}
-	if err := v.beat.AwaitTurn(ctx, v.turn); err != nil { // it masks every row, and may then send none
+	if err := v.turn.BeginUpdate(ctx); err != nil { // it masks every row, and may then send none
 		return nil, err
 	}
 	defer v.turn.End()
@@ -156,7 +155,7 @@ func (v viewer) event(ctx context.Context, p *part, s *state) (*dispatch.Prepare
 	}
 	// The first state comes from a load, which has had its turn. It must be delivered even if that has overdrawn the budget.
 	if personal || s.number > 1 {
-		if err := v.beat.AwaitTurn(ctx, v.turn); err != nil {
+		if err := v.turn.BeginUpdate(ctx); err != nil {
 			return nil, err
 		}
 		defer v.turn.End()

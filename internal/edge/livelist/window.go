@@ -2,7 +2,6 @@ package livelist
 
 import (
 	"context"
-	"runtime"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -16,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
+	"github.com/rocketcycle/rocketcycle/internal/edge/stream"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
@@ -31,9 +31,6 @@ const (
 	literalBytes = 300
 	// minReserve is the number of rows that a window keeps beyond its limit, in addition to a quarter of that limit.
 	minReserve = 32
-	// updatesPerCore limits the updates per second that one window sends, after a burst of burstUpdates. Writing one
-	// to a socket takes about 35 µs. Waking thousands of subscribers at once would delay every request at the edge.
-	updatesPerCore, burstUpdates = 8000, 100
 )
 
 // query identifies a window. Subscribers with equal queries share it.
@@ -84,6 +81,8 @@ type window struct {
 	short time.Time
 	// expiry fires when the window reaches its maximum age.
 	expiry *time.Timer
+	// indexed is true while the index has the window.
+	indexed bool
 	// loading is true while a load is waiting or running.
 	loading bool
 }
@@ -106,7 +105,7 @@ type entry struct {
 func newWindow(s pgtype.Selection, limit int, rules *access.Rules, caller txn.Caller) *window {
 	w := &window{query: query{s.Where, s.OrderBy, limit, caller}, Selection: s, rule: rules.Concern(s.Concern), level: access.Shared}
 	w.subscribers = map[*subscriber]struct{}{}
-	w.pace = NewPace()
+	w.pace = stream.NewPace()
 	w.need, w.capacity = limit, limit+limit/4+minReserve
 	if limit == 0 { // one more row than a list may have proves that it is too large
 		w.need, w.capacity = maxRows+1, maxRows+1
@@ -213,9 +212,4 @@ func errTooLarge() error {
 		st = detailed
 	}
 	return st.Err()
-}
-
-// NewPace returns the limiter with which the subscribers of one list or query take turns.
-func NewPace() *rate.Limiter {
-	return rate.NewLimiter(rate.Limit(updatesPerCore*runtime.GOMAXPROCS(0)), burstUpdates)
 }

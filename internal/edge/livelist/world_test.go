@@ -29,6 +29,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/listcopy"
 	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
+	"github.com/rocketcycle/rocketcycle/internal/edge/stream"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/logreader"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
@@ -441,20 +442,35 @@ func (c *client) subscribe(h *livelist.Hub) *client {
 		who := auth.Principal{Kind: auth.KindJWT, Name: c.caller.Name, Tenant: c.caller.Tenant}
 		ctx = c.admission.NewContext(ctx, admission.CallerOf(who, ""))
 	}
-	beat := livelist.Heartbeat{Due: time.Tick(c.heartbeat), Send: func(stale bool) error {
-		return c.receive(ctx, dispatch.Prepare(&edgev1.ListEvent{Heartbeat: true, Stale: stale}))
-	}}
+	send := func(e any) error { return c.receive(ctx, e.(*dispatch.Prepared)) }
+	cfg := stream.Config{
+		Send: send, Interval: c.heartbeat, Probe: stream.NewProbe(func(context.Context) error { return nil }),
+		Heartbeat: func(stale bool) any { return dispatch.Prepare(&edgev1.ListEvent{Heartbeat: true, Stale: stale}) },
+	}
 	done := make(chan struct{})
 	c.cancel, c.err = func() { cancel(); <-done }, nil
 	go func() {
 		defer close(done)
-		err := h.Subscribe(ctx, in, beat, func(e any) error { return c.receive(ctx, e.(*dispatch.Prepared)) })
+		defer cfg.Probe.Close()
+		err := stream.Serve(ctx, cfg, func(ctx context.Context, s *stream.Stream) error {
+			if cfg.Interval == 0 {
+				return h.Subscribe(ctx, in, quiet(send))
+			}
+			return h.Subscribe(ctx, in, s)
+		})
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.err = err
 	}()
 	return c
 }
+
+// quiet is a livelist.Client without heartbeats.
+type quiet func(any) error
+
+func (q quiet) Send(e any) error { return q(e) }
+
+func (quiet) Start(func() bool) {}
 
 func (c *client) disconnect() { c.cancel() }
 

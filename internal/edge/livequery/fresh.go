@@ -11,7 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
+	"github.com/rocketcycle/rocketcycle/internal/edge/stream"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -81,7 +81,7 @@ func (q *query) idle(ctx context.Context) {
 	}
 }
 
-// Stale reports whether the watcher's query has been unable to run or to learn of changes for livelist.StaleAfter, or would have
+// Stale reports whether the watcher's query has been unable to run or to learn of changes for stream.StaleAfter, or would have
 // to wait as long for its turn. The latter does not depend on whether it has to run, or a caller could fill its line to learn of
 // hidden changes.
 func (w *Watcher) Stale() bool {
@@ -92,20 +92,19 @@ func (w *Watcher) Stale() bool {
 		return false
 	}
 	for _, feed := range q.sources {
-		if livelist.Overdue(feed.Unconfirmed()) {
+		if stream.Overdue(feed.Unconfirmed()) {
 			return true
 		}
 	}
-	line := q.lane.lines[w.account]
-	return livelist.Overdue(q.trying) || q.lane.overdue.any() || line != nil && line.overdue.any()
+	return stream.Overdue(q.trying) || q.lane.overdue.any() || stream.Overdue(q.lane.queue.Since(w.account))
 }
 
-// overdueWaits counts the waits that have lasted for livelist.StaleAfter. It is safe for concurrent use.
+// overdueWaits counts the waits that have lasted for stream.StaleAfter. It is safe for concurrent use.
 type overdueWaits struct{ count atomic.Int64 }
 
 // begin starts a wait. The caller must call end once.
 func (o *overdueWaits) begin() (end func()) {
-	timer := time.AfterFunc(livelist.StaleAfter, func() { o.count.Add(1) })
+	timer := time.AfterFunc(stream.StaleAfter, func() { o.count.Add(1) })
 	return func() {
 		if !timer.Stop() {
 			o.count.Add(-1)

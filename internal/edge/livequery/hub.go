@@ -51,8 +51,9 @@ type Hub struct {
 	active atomic.Int64
 
 	// mu guards the fields below, and those that are marked in each query and Watcher.
-	mu      sync.Mutex
-	queries map[queryKey]*query
+	mu sync.Mutex
+	// queries has several for one key if one run cannot check all their roles, or they have yet to merge.
+	queries map[queryKey][]*query
 	watches watches
 	configs *configs // nil until a run has read a config Concern
 	// takeover is closed and replaced when a partition gets a new owner.
@@ -65,7 +66,7 @@ type Hub struct {
 // New returns a Hub, which uses the feeds only on demand. The caller must call Close.
 func New(cfg Config) *Hub {
 	h := &Hub{
-		cfg: cfg, queries: map[queryKey]*query{}, takeover: make(chan struct{}),
+		cfg: cfg, queries: map[queryKey][]*query{}, takeover: make(chan struct{}),
 		small: newLane(rkcyv1.LiveRun_LIVE_RUN_SMALL), large: newLane(rkcyv1.LiveRun_LIVE_RUN_AGAIN),
 	}
 	h.ctx, h.stop = context.WithCancel(context.Background())
@@ -94,9 +95,11 @@ func (h *Hub) Delay() (longest time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	now := time.Now()
-	for _, q := range h.queries {
-		if !q.outdated.IsZero() {
-			longest = max(longest, now.Sub(q.outdated))
+	for _, group := range h.queries {
+		for _, q := range group {
+			if !q.outdated.IsZero() {
+				longest = max(longest, now.Sub(q.outdated))
+			}
 		}
 	}
 	return longest
@@ -134,17 +137,17 @@ func (h *Hub) Take(feed *changefeed.Feed, batch []logrecord.Record) {
 	}
 }
 
-// join adds a watcher to the query with the given key, and starts that if there is none. mu must be held.
+// join adds a watcher to a query with the given key, and starts one if none has room. mu must be held.
 func (h *Hub) join(w *Watcher, step txn.Step, key queryKey) {
 	if h.ctx.Err() != nil {
 		w.fail(errStopping())
 		return
 	}
-	q := h.queries[key]
+	q := h.find(key, func(q *query) bool { return q.names[w.caller.Name] > 0 || q.hasRoom(1, len(w.caller.Name)) })
 	if q == nil {
 		ctx, cancel := context.WithCancel(h.ctx) // the last watcher calls it
 		q = newQuery(h, key, step, cancel)
-		h.queries[key] = q
+		h.queries[key] = append(h.queries[key], q)
 		h.active.Add(1)
 		h.running.Go(func() {
 			defer h.active.Add(-1)

@@ -20,7 +20,7 @@ const (
 
 type digest [sha256.Size]byte
 
-// size returns the memory of r, which is there as an event too.
+// size returns the memory of r, which is there as an event too while its watchers show it.
 func (r *Result) size() int { return 2 * len(r.Value) }
 
 // identify sets the sum of a result that may be forgotten. That takes too long to hold hub.mu.

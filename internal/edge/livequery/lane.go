@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
+	"github.com/rocketcycle/rocketcycle/internal/limit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -31,37 +32,21 @@ const (
 
 // lane orders the reruns of one size. Small ones have their own, so that they never wait for large ones.
 type lane struct {
-	why rkcyv1.LiveRun
-	// places is a semaphore.
-	places chan struct{}
-	// lines has those that are not empty. Hub.mu guards it.
-	lines map[budget.Account]*line
+	why   rkcyv1.LiveRun
+	queue limit.Queue[budget.Account]
 	// overdue has the waits of the queries that are first in their lines.
 	overdue overdueWaits
 }
 
-// line is the reruns in a lane for which one caller pays.
-type line struct {
-	// first is a semaphore with one permit.
-	first chan struct{}
-	// length includes the first. Hub.mu guards it.
-	length  int
-	overdue overdueWaits
-}
-
 func newLane(why rkcyv1.LiveRun) *lane {
-	return &lane{why: why, places: make(chan struct{}, lanePlaces), lines: map[budget.Account]*line{}}
+	return &lane{why: why, queue: limit.Queue[budget.Account]{Places: lanePlaces}}
 }
 
-// ticket is a query's position in a line. It belongs to the query's goroutine.
+// ticket is a query's position in a lane.
 type ticket struct {
+	*limit.Ticket[budget.Account]
 	lane  *lane
 	payer *Watcher
-	// line is nil if the payer has no budget. Staff need many runs at once, because one backend may act for all users.
-	line    *line
-	isFirst bool
-	// waits has the functions that end its waits in the line and in the lane.
-	waits []func()
 }
 
 // rerun waits for the query's turn, and runs it. It may also return without having run, for example for a newcomer.
@@ -71,24 +56,20 @@ func (q *query) rerun(ctx context.Context) error {
 		q.sleep(ctx, max(pause, minPause))
 		return nil
 	}
-	leave := sync.OnceFunc(func() { q.hub.leaveLine(t) })
+	defer t.Leave()
+	if t.payer.account != (budget.Account{}) && !q.await(ctx, t.Turn()) {
+		return nil
+	}
+	endWait := t.lane.overdue.begin()
+	leave := sync.OnceFunc(func() {
+		endWait()
+		t.LeaveLine()
+	})
 	defer leave()
-	if t.line != nil {
-		t.waits = append(t.waits, t.line.overdue.begin())
-	}
-	if !t.isFirst {
-		t.isFirst = q.acquire(ctx, t.line.first)
-	}
-	if !t.isFirst {
+	if !q.await(ctx, t.Place()) {
 		return nil
 	}
-	t.waits = append(t.waits, t.lane.overdue.begin())
-	if !q.acquire(ctx, t.lane.places) {
-		return nil
-	}
-	release := sync.OnceFunc(func() { <-t.lane.places })
-	defer release()
-	defer time.AfterFunc(slowRun, release).Stop()
+	defer time.AfterFunc(slowRun, t.LeavePlace).Stop()
 
 	// The payer's earlier reruns may have used up its half of the budget meanwhile.
 	for t.payer.account.PauseTime() == 0 {
@@ -114,59 +95,38 @@ func (q *query) lineUp() (_ *ticket, pause time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	t := &ticket{lane: q.lane}
-	pause = math.MaxInt64
+	pause, shortest := math.MaxInt64, math.MaxInt
 	for w := range q.watchers { // the order of the map spreads the cost among them
 		if wait := w.account.PauseTime(); wait > 0 {
 			pause = min(pause, wait)
 			continue
 		}
-		l := t.lane.lines[w.account]
-		if l == nil {
-			t.payer, t.line = w, nil
+		if length := t.lane.queue.Len(w.account); length < shortest {
+			t.payer, shortest = w, length
+		}
+		if shortest == 0 {
 			break
 		}
-		if t.line == nil || l.length < t.line.length {
-			t.payer, t.line = w, l
-		}
 	}
-	switch {
-	case t.payer == nil:
+	if t.payer == nil {
 		return nil, pause
-	case t.payer.account == (budget.Account{}):
-		t.isFirst = true
-	case t.line == nil:
-		t.line = &line{first: make(chan struct{}, 1), length: 1}
-		t.lane.lines[t.payer.account] = t.line
-		t.line.first <- struct{}{} // under the lock, or those who line up next could overtake it
-		t.isFirst = true
-	default:
-		t.line.length++
+	}
+	t.Ticket = t.lane.queue.Join(t.payer.account)
+	if t.payer.account == (budget.Account{}) { // staff need many runs at once, because one backend may act for all users
+		t.LeaveLine()
 	}
 	return t, 0
 }
 
-func (h *Hub) leaveLine(t *ticket) {
-	for _, end := range t.waits {
-		end()
-	}
-	if t.line == nil {
-		return
-	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if t.isFirst {
-		<-t.line.first
-	}
-	t.line.length--
-	if t.line.length == 0 {
-		delete(t.lane.lines, t.payer.account)
-	}
-}
-
-// acquire waits for a permit of a semaphore, and reports whether nothing has interrupted that.
-func (q *query) acquire(ctx context.Context, semaphore chan<- struct{}) bool {
+// await waits until done is closed, and reports whether nothing has interrupted that.
+func (q *query) await(ctx context.Context, done <-chan struct{}) bool {
 	select {
-	case semaphore <- struct{}{}:
+	case <-done: // a query that need not wait must not lose its turn to an old signal
+		return true
+	default:
+	}
+	select {
+	case <-done:
 		return true
 	case <-q.wake:
 	case <-ctx.Done():

@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -12,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
-	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
+	"github.com/rocketcycle/rocketcycle/internal/edge/stream"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -46,6 +47,9 @@ type query struct {
 	key queryKey
 	// watchers includes the newcomers.
 	watchers, newcomers map[*Watcher]struct{}
+	// names counts the watchers by their callers' names, which have nameBytes together.
+	names     map[string]int
+	nameBytes int
 	// begun counts the runs.
 	begun uint64
 	// result is nil until the first run has ended, and once it is forgotten.
@@ -75,16 +79,15 @@ type query struct {
 
 func newQuery(h *Hub, key queryKey, step txn.Step, cancel context.CancelFunc) *query {
 	return &query{
-		hub: h, key: key, step: step, cancel: cancel, wake: make(chan struct{}, 1), pace: livelist.NewPace(),
+		hub: h, key: key, step: step, cancel: cancel, wake: make(chan struct{}, 1), pace: stream.NewPace(),
 		lane: h.small, feeds: map[string]heldFeed{}, timeout: supervise.Backoff{Min: minTimeout, Max: maxTimeout, Last: minTimeout},
-		watchers: map[*Watcher]struct{}{}, newcomers: map[*Watcher]struct{}{},
+		watchers: map[*Watcher]struct{}{}, newcomers: map[*Watcher]struct{}{}, names: map[string]int{},
 	}
 }
 
 // add adds a watcher, which gets the result of the next run. hub.mu must be held, as for all up to unwatch.
 func (q *query) add(w *Watcher) {
-	w.query, w.joined = q, q.begun
-	q.watchers[w] = struct{}{}
+	q.attach(w)
 	w.result, w.sum = nil, digest{}
 	if w.answered { // it comes from another query, and has not asked for this run
 		q.invalidate()
@@ -95,6 +98,15 @@ func (q *query) add(w *Watcher) {
 		return
 	}
 	q.request(w)
+}
+
+func (q *query) attach(w *Watcher) {
+	w.query, w.joined = q, q.begun
+	q.watchers[w] = struct{}{}
+	if q.names[w.caller.Name] == 0 {
+		q.nameBytes += len(w.caller.Name)
+	}
+	q.names[w.caller.Name]++
 }
 
 // request makes w a newcomer, unless it is one.
@@ -109,6 +121,11 @@ func (q *query) remove(w *Watcher) {
 	w.query = nil
 	delete(q.watchers, w)
 	delete(q.newcomers, w)
+	q.names[w.caller.Name]--
+	if q.names[w.caller.Name] == 0 {
+		delete(q.names, w.caller.Name)
+		q.nameBytes -= len(w.caller.Name)
+	}
 	if len(q.watchers) == 0 {
 		q.unlist()
 		q.cancel()
@@ -136,8 +153,11 @@ func (q *query) reserve() {
 
 // unlist keeps further watchers from joining.
 func (q *query) unlist() {
-	if q.hub.queries[q.key] == q {
+	group := slices.DeleteFunc(q.hub.queries[q.key], func(other *query) bool { return other == q })
+	if len(group) == 0 {
 		delete(q.hub.queries, q.key)
+	} else {
+		q.hub.queries[q.key] = group
 	}
 }
 

@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
-	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
+	"github.com/rocketcycle/rocketcycle/internal/edge/stream"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -102,7 +102,7 @@ func (q *query) begin(payer *Watcher) (_ start, ok bool) {
 	q.stale, q.successor = false, nil
 	q.begun++
 	now := time.Now()
-	q.expires = now.Add(livelist.MaxAge())
+	q.expires = now.Add(stream.MaxAge())
 	q.takeover = h.takeover
 	if q.trying.IsZero() {
 		q.trying = now
@@ -207,7 +207,7 @@ func (q *query) publish(at start, result *Result, reads *rkcyv1.ReadSet) {
 	}
 	if q.result != nil && sameOutcome(q.result, result) {
 		h.stats.Unchanged++
-		if q.result.Version == result.Version && slices.EqualFunc(q.result.Roles, result.Roles, sameRole) {
+		if sameResult(q.result, result) {
 			result = q.result
 		}
 	}
@@ -252,7 +252,10 @@ func sameOutcome(a, b *Result) bool {
 	return x.Code == y.Code && x.Message == y.Message && maps.Equal(x.Details, y.Details)
 }
 
-func sameRole(a, b *rkcyv1.RoleCheck) bool { return proto.Equal(a, b) }
+func sameResult(a, b *Result) bool {
+	sameRole := func(a, b *rkcyv1.RoleCheck) bool { return proto.Equal(a, b) }
+	return a.Version == b.Version && slices.EqualFunc(a.Roles, b.Roles, sameRole) && sameOutcome(a, b)
+}
 
 // watch makes the query current, unless it may have missed a change since its run began.
 func (q *query) watch(ctx context.Context, at start, reads *rkcyv1.ReadSet) error {
@@ -280,10 +283,11 @@ func (q *query) watch(ctx context.Context, at start, reads *rkcyv1.ReadSet) erro
 	q.stale = q.stale || !covered || h.watches.changedSince(at.position, reads)
 	if q.stale {
 		q.outdated = at.time
-		return nil
+	} else {
+		q.outdated = time.Time{}
+		q.watching = h.watches.add(q, reads)
 	}
-	q.outdated = time.Time{}
-	q.watching = h.watches.add(q, reads)
+	q.merge()
 	return nil
 }
 

@@ -2,7 +2,9 @@ package livequery
 
 import (
 	"context"
+	"maps"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"testing"
 
@@ -46,6 +48,7 @@ func (rt roleTable) run(t *testing.T, q *query, payer *Watcher) {
 		w.answered = true
 	}
 	clear(q.newcomers)
+	q.merge()
 }
 
 func TestRegroupingOfLargeAudienceEnds(t *testing.T) {
@@ -86,8 +89,8 @@ func TestRegroupingOfLargeAudienceEnds(t *testing.T) {
 				t.Fatalf("the watchers still move after %d runs", runs)
 			}
 		}
-		if len(h.queries) > kinds*queriesOfKind {
-			t.Errorf("%d watchers have %d queries", len(watchers), len(h.queries))
+		if queries := slices.Concat(slices.Collect(maps.Values(h.queries))...); len(queries) > kinds*queriesOfKind {
+			t.Errorf("%d watchers have %d queries", len(watchers), len(queries))
 		}
 	}
 }

@@ -3,8 +3,8 @@ package livequery
 import (
 	"context"
 	"crypto/sha256"
-	"sync/atomic"
-	"time"
+	"sync"
+	"weak"
 
 	"google.golang.org/protobuf/proto"
 
@@ -15,8 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
-	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -32,18 +31,34 @@ type Result struct {
 	Roles []*rkcyv1.RoleCheck
 
 	// sum identifies the outcome after the result is forgotten. It is zero unless the result is large, and comes from a run.
-	sum   digest
-	event atomic.Pointer[dispatch.Prepared]
+	sum digest
+
+	mu   sync.Mutex
+	memo weak.Pointer[txnsubmit.Memo]
+	// events counts the different events in memo.
+	events int
 }
 
-// Prepare is like dispatch.Prepare for an event that was made from r. Most watchers make the same one, and so encode it once.
-func (r *Result) Prepare(event proto.Message) *dispatch.Prepared {
-	last := r.event.Load()
-	if last == nil || !proto.Equal(last.Message(), event) {
-		last = dispatch.Prepare(event)
-		r.event.Store(last)
+// maxEvents limits the different events that are remembered for one result. If there are more, most are for a single watcher.
+const maxEvents = 16
+
+// Memo returns the place in which watchers share their work on r. It counts toward no limit, so it lasts only while they use it.
+func (r *Result) Memo() *txnsubmit.Memo {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	memo := r.memo.Value()
+	if memo == nil || r.events > maxEvents {
+		memo = &txnsubmit.Memo{}
+		r.memo, r.events = weak.Make(memo), 0
 	}
-	return last
+	return memo
+}
+
+// CountEvent notes that a watcher has added an event to the Memo.
+func (r *Result) CountEvent() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.events++
 }
 
 // Watcher follows the results of one subscriber. Its methods are safe for concurrent use.
@@ -140,35 +155,25 @@ func (w *Watcher) Latest(ctx context.Context, step txn.Step) (*Result, error) {
 	return w.result, nil
 }
 
-// Wait waits until there is a result that Latest has not returned, and sends heartbeats meanwhile.
-func (w *Watcher) Wait(ctx context.Context, beat livelist.Heartbeat) error {
-	wake := w.wake
-	var turn <-chan time.Time
-	for {
-		select {
-		case <-wake:
-			w.hub.mu.Lock()
-			q, err := w.query, w.err
-			w.hub.mu.Unlock()
-			if err != nil {
-				return err
-			}
-			// The watchers of a popular query take turns. Each then gets the latest result, not the one that has woken it.
-			delay := q.pace.Reserve().Delay()
-			if delay == 0 {
-				return nil
-			}
-			wake, turn = nil, time.After(delay)
-		case <-turn:
-			return nil
-		case <-beat.Due:
-			if err := beat.Beat(); err != nil {
-				return err
-			}
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
+// Wait waits until there is a result that Latest has not returned, or interrupt has a value.
+func (w *Watcher) Wait(ctx context.Context, interrupt <-chan struct{}) error {
+	select {
+	case <-w.wake:
+	case <-interrupt:
+	case <-ctx.Done():
+		return context.Cause(ctx)
 	}
+	w.hub.mu.Lock()
+	q, err := w.query, w.err
+	w.hub.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	// The watchers of a popular query take turns. Each then gets the latest result, not the one that has woken it.
+	if delay := q.pace.Reserve().Delay(); delay > 0 && supervise.Sleep(ctx, delay) != nil {
+		return context.Cause(ctx)
+	}
+	return nil
 }
 
 // fail ends the watcher with err, unless it has ended. hub.mu must be held, as for leave.

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// lifetime is how long a role is trusted, counted from the start of its read. It leaves a tenth of a second to end a stream.
+	// lifetime is how long a role is trusted, counted from the start of its read. A removal thus takes effect within a second.
 	lifetime = 900 * time.Millisecond
 	// refreshInterval is the time between two reads of a membership on which a stream depends.
 	refreshInterval = 250 * time.Millisecond
@@ -36,7 +36,7 @@ type Cache struct {
 	members *access.Memberships
 	read    Source
 
-	// mu guards the maps, the fields of their values, and the field err of each Stream.
+	// mu guards the maps, the fields of their values, and those that are marked in each Stream.
 	mu      sync.Mutex
 	entries map[string]*entry  // by the key of the membership
 	lookups map[string]*lookup // the latest one that is still running, by the same key
@@ -56,7 +56,10 @@ type lookup struct {
 // entry is the result of the latest read of a membership. A different role gets another entry.
 type entry struct {
 	// role is empty if the user is not a member.
-	role string
+	role    string
+	version uint64
+	// ended is set once the entry has been replaced, and tells why.
+	ended error
 	// asked is when the read began.
 	asked   moment
 	expiry  *time.Timer
@@ -204,7 +207,7 @@ func (c *Cache) resolve(ctx context.Context, rule *access.Rule, tenant string, r
 			break
 		}
 	}
-	return caller, errUnknown()
+	return caller, ErrUnconfirmed
 }
 
 // detached returns the context for a read on behalf of a request. It ends with the request, but must not inherit its
@@ -253,51 +256,56 @@ func (c *Cache) load(ctx context.Context, keys []string, found func(role string)
 	asked := now()
 	c.read(ctx, c.members.Concern, keys, func(key string, instance *rkcyv1.Instance) {
 		role := c.members.RoleIn(instance)
-		c.store(key, role, asked)
+		c.store(key, role, instance.GetVersion(), asked)
 		found(role)
 	})
 }
 
-func (c *Cache) store(key, role string, asked moment) {
+func (c *Cache) store(key, role string, version uint64, asked moment) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	e := c.entries[key]
 	if e != nil && asked.before(e.asked) { // a later read has overtaken this one
 		return
 	}
-	if e != nil && e.role != role {
-		c.drop(key, errChanged(role))
+	// While the role was unconfirmed, the user may have left and joined again, and a stream may have withheld data from between.
+	mayHaveLeft := e != nil && !e.isFresh() && role != "" && e.version != version
+	if e != nil && e.role != role || mayHaveLeft {
+		c.replace(e, errChanged(role))
 		e = nil
 	}
 	if e == nil {
 		e = &entry{role: role, expiry: time.AfterFunc(lifetime, func() { c.expire(key) })}
 		c.entries[key] = e
 	}
-	e.asked = asked
+	e.asked, e.version = asked, version
 	e.expiry.Reset(lifetime - asked.age())
 }
 
 func (c *Cache) expire(key string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if e := c.entries[key]; e != nil && !e.isFresh() { // it may have been read again since the timer fired
-		c.drop(key, errUnknown())
+	c.dropIfUnused(key)
+}
+
+// dropIfUnused removes an entry that has expired, unless streams wait for its confirmation. mu must be held, as for replace.
+func (c *Cache) dropIfUnused(key string) {
+	if e := c.entries[key]; e != nil && !e.isFresh() && len(e.streams) == 0 {
+		delete(c.entries, key)
 	}
 }
 
-// drop removes an entry, and ends its streams with err. mu must be held.
-func (c *Cache) drop(key string, err error) {
-	e := c.entries[key]
-	delete(c.entries, key)
+// replace tells the streams of an entry that its role no longer holds.
+func (c *Cache) replace(e *entry, why error) {
+	e.ended = why
 	e.expiry.Stop()
 	for s := range e.streams {
-		s.end(err)
+		s.interrupt(why)
 	}
 }
 
-func errUnknown() error {
-	return txn.Errorf(errcode.Unavailable, "the caller's membership cannot be confirmed; try again")
-}
+// ErrUnconfirmed means that a role cannot be read now, or differs from the one for which the data was read.
+var ErrUnconfirmed error = txn.Errorf(errcode.Unavailable, "the caller's membership cannot be confirmed; try again")
 
 // ErrRemoved ends a stream whose caller has been removed from a tenant.
 var ErrRemoved error = txn.Errorf(errcode.PermissionDenied, "you are no longer a member of this tenant")

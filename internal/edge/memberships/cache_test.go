@@ -2,6 +2,8 @@ package memberships
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"strconv"
 	"sync"
 	"testing"
@@ -25,6 +27,8 @@ type table struct {
 	// delay is the time between a read and its results.
 	delay time.Duration
 	calls int
+	// version is added to that of each membership.
+	version uint64
 	// keys counts the keys that were asked for. If capacity is not 0, a read gets only that many of its first keys.
 	keys, capacity int
 }
@@ -39,7 +43,7 @@ func (x *table) read(ctx context.Context, _ string, keys []string, each func(str
 	found, delay := map[string]*rkcyv1.Instance{}, x.delay
 	for _, key := range keys {
 		value, _ := proto.Marshal(&guarded.Rank{Id: key, Title: x.roles[key]})
-		found[key] = &rkcyv1.Instance{Value: value, Version: 1}
+		found[key] = &rkcyv1.Instance{Value: value, Version: 1 + x.version}
 	}
 	x.mu.Unlock()
 	select {
@@ -114,6 +118,17 @@ func (r *rig) follow(user string) <-chan error {
 	return ended
 }
 
+// unconfirmed reports whether a stream of a user is stale.
+func (r *rig) unconfirmed(user string) bool {
+	var streams []*Stream
+	r.cache.mu.Lock()
+	for _, e := range r.cache.entries {
+		streams = slices.AppendSeq(streams, maps.Keys(e.streams))
+	}
+	r.cache.mu.Unlock()
+	return slices.ContainsFunc(streams, func(s *Stream) bool { return s.caller.Name == user && s.Unconfirmed() })
+}
+
 func TestWarmRequestNeedsNoRead(t *testing.T) {
 	withRig(t, func(t *testing.T, r *rig) {
 		for range 100 {
@@ -152,13 +167,13 @@ func TestRemovalTakesEffectWithinASecond(t *testing.T) {
 					t.Fatalf("the stream of a member has ended: %v", <-ended)
 				}
 				r.change(func() { r.roles, r.delay = nil, delay })
-				removed, want := time.Now(), errcode.PermissionDenied
-				if delay > lifetime/2 {
-					want = errcode.Unavailable
-				}
-				err := <-ended
-				if took := time.Since(removed); took >= time.Second || txn.CodeOf(err) != want && delay != 800*time.Millisecond {
-					t.Errorf("delay %v: the stream ends after %v with %v; want %v", delay, took, err, want)
+				time.Sleep(time.Second - time.Microsecond)
+				if len(ended) > 0 {
+					if err := <-ended; txn.CodeOf(err) != errcode.PermissionDenied {
+						t.Errorf("delay %v: the stream ends with %v", delay, err)
+					}
+				} else if delay < lifetime/2 || !r.unconfirmed("ann") {
+					t.Errorf("delay %v: the stream goes on, and is stale: %v", delay, r.unconfirmed("ann"))
 				}
 				if role, err := r.role("ann"); role != "" || (err != nil) != (delay > readTimeout) {
 					t.Errorf("delay %v: a request gets %q, %v", delay, role, err)

@@ -19,7 +19,7 @@ const (
 	// refreshPrice is for reading a membership again. It is cached, and shares its read with others.
 	refreshPrice = budget.KeyPrice / 2
 	// refreshPercent is the part of a user's budget that those reads may take, which is 200 memberships by default. They
-	// cannot pause as other work of a stream does, because the stream would end.
+	// cannot pause as other work of a stream does, because the stream would be stale.
 	refreshPercent = 40
 )
 
@@ -49,7 +49,7 @@ func (c *Cache) checkRoom(s *Stream, key string) error {
 	return nil
 }
 
-func (c *Cache) addFollower(s *Stream, d dependency) {
+func (c *Cache) addFollower(s *Stream, d *dependency) {
 	f := c.followers[s.user()]
 	if f == nil {
 		f = &follower{account: s.account, streams: map[string]int{}, limited: map[string]int{}}
@@ -61,7 +61,7 @@ func (c *Cache) addFollower(s *Stream, d dependency) {
 	}
 }
 
-func (c *Cache) removeFollower(s *Stream, d dependency) {
+func (c *Cache) removeFollower(s *Stream, d *dependency) {
 	f := c.followers[s.user()]
 	decrement(f.streams, d.key)
 	if d.limited {
@@ -95,7 +95,7 @@ func (c *Cache) Run(ctx context.Context) {
 }
 
 // chargeRefresh charges each follower for one read of its memberships, and returns their keys. The users with the fewest come
-// first. If there is no time to read all, the streams that end are then those of the users who have caused that.
+// first. If there is no time to read all, the streams that become stale are then those of the users who have caused that.
 func (c *Cache) chargeRefresh() (keys []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -105,18 +105,16 @@ func TestFollowerPaysForEachRead(t *testing.T) {
 	})
 }
 
-func TestSlowRefreshEndsTheStreamsOfThoseWhoFollowTheMost(t *testing.T) {
+func TestSlowRefreshAffectsThoseWhoFollowTheMost(t *testing.T) {
 	withRig(t, func(t *testing.T, r *rig) {
-		var attackers []<-chan error
 		for i := range 50 {
-			ended, _ := r.confirm(fmt.Sprint("mallory", i), "leader", "a", 200)
-			attackers = append(attackers, ended)
+			r.confirm(fmt.Sprint("mallory", i), "leader", "a", 200)
 		}
-		ann := r.follow("ann")
+		r.follow("ann")
 		r.change(func() { r.capacity = 100 })
 		time.Sleep(time.Minute)
-		if len(ann) > 0 || len(attackers[0]) == 0 {
-			t.Errorf("%d streams of the bystander and %d of an attacker have ended, want 0 and 1", len(ann), len(attackers[0]))
+		if r.unconfirmed("ann") || !r.unconfirmed("mallory0") {
+			t.Error("want only the streams of the attackers to be stale")
 		}
 	})
 }

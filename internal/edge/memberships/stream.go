@@ -1,27 +1,43 @@
 package memberships
 
 import (
+	"cmp"
 	"context"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// Stream is a live query or a live list. It ends when a membership on which it depends changes, or can no longer be
-// confirmed. Only the stream's handler may call its methods.
+// Stream guards the messages of a live query or a live list. See docs/design/members.md#streams.
+//
+//	                          its role is unconfirmed        its role has changed
+//	the client shows data     it is stale, and gets none     the stream ends
+//	the client shows nothing  it gets no data                the handler makes its message again
+//
+// The second row must hold for a hidden instance, because a missing one depends on no membership. Only the stream's handler may
+// call the methods, except for Unconfirmed.
 type Stream struct {
 	cache   *Cache
 	send    func(any) error
 	cancel  context.CancelFunc
 	caller  txn.Caller
 	account budget.Account
+	changed chan struct{}
+	// unresolved is true if a membership that the next message needs has been unavailable.
+	unresolved atomic.Bool
+
+	// cache.mu guards the other fields. Only the handler changes followed and empty, so it reads them without the lock.
+
 	// followed has the memberships on which the stream depends, by tenant.
-	followed map[string]dependency
+	followed map[string]*dependency
+	// empty is true while the client shows nothing.
+	empty bool
 	// err is the reason why the cache has ended the stream.
 	err error
 }
@@ -29,7 +45,7 @@ type Stream struct {
 type dependency struct {
 	*entry
 	key string
-	// used is true if the stream has asked for the membership since the last call of Sweep.
+	// used is true if the stream has asked for the membership since the last call of Begin.
 	used bool
 	// confirmed is true if the transaction that has read the stream's next message has also read the membership.
 	confirmed bool
@@ -42,32 +58,54 @@ func (c *Cache) Serve(ctx context.Context, send func(any) error, handler func(co
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	s := &Stream{
-		cache: c, send: send, cancel: cancel, caller: access.CallerFrom(ctx), account: budget.From(ctx), followed: map[string]dependency{},
+		cache: c, send: send, cancel: cancel, caller: access.CallerFrom(ctx), account: budget.From(ctx),
+		changed: make(chan struct{}, 1), followed: map[string]*dependency{},
 	}
-	defer func() {
-		for tenant := range s.followed {
-			s.leave(tenant)
-		}
-	}()
+	if c == nil {
+		return handler(ctx, s)
+	}
+	defer s.leaveIf(func(*dependency) bool { return true })
 	err := handler(ctx, s)
-	if ended := s.check(); ended != nil {
-		return ended
-	}
-	return err
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return cmp.Or(s.err, err)
 }
 
 func (s *Stream) user() user { return user{s.caller.Name, s.caller.Tenant} }
 
-// Resolve is an access.Resolver. The stream then depends on the caller's membership in the instance's tenant.
+// StartEmpty says that the client shows nothing until the first Send. It must precede all other calls. The channel gets a value
+// when a role changes while the client shows nothing.
+func (s *Stream) StartEmpty() <-chan struct{} {
+	s.empty = true
+	return s.changed
+}
+
+// Begin precedes each attempt to make a message with Resolve and Confirm.
+func (s *Stream) Begin() {
+	s.leaveIf(func(d *dependency) bool { return d.ended != nil })
+	for _, d := range s.followed {
+		d.used, d.confirmed = false, false
+	}
+}
+
+// Sweep follows an attempt that has succeeded. It ends the dependence on the memberships for which that has not asked.
+func (s *Stream) Sweep() {
+	s.leaveIf(func(d *dependency) bool { return !d.used })
+	s.unresolved.Store(false)
+}
+
+// Resolve is an access.Resolver. The stream then depends on the caller's membership in the instance's tenant. After
+// ErrUnconfirmed from this or another method, the handler can make another attempt.
 func (s *Stream) Resolve(ctx context.Context, rule *access.Rule, instance proto.Message) (_ txn.Caller, err error) {
 	caller := s.caller
 	if !caller.EndUser || rule.Members == nil || instance == nil {
 		return caller, nil
 	}
 	tenant := rule.TenantOf(instance)
-	if d, ok := s.followed[tenant]; ok {
+	if d := s.followed[tenant]; d != nil {
 		caller.Tenant, caller.Role = tenant, d.role
 	} else if caller, err = s.cache.resolve(ctx, rule, tenant, newResolution(), readTimeout); err != nil {
+		s.unresolved.Store(true)
 		return caller, err
 	}
 	// The instance may be hidden, and a refusal would tell it from a missing one. The number of streams is limited, so the
@@ -92,42 +130,27 @@ func (s *Stream) Confirm(ctx context.Context, tenant, role string) error {
 	// A user who is no member has nothing to lose, and can name any number of tenants that do not exist. If it joins one, the
 	// transaction runs again, because it has read the missing membership. A removal must end the stream all the same, even
 	// if the transaction has seen it before the cache.
-	if _, followed := s.followed[tenant]; role == "" && !followed {
+	if role == "" && s.followed[tenant] == nil {
 		return nil
 	}
 	if err := s.follow(ctx, tenant, role, true); err != nil {
 		return err
 	}
-	if d, followed := s.followed[tenant]; followed {
+	if d := s.followed[tenant]; d != nil {
 		d.confirmed = true
-		s.followed[tenant] = d
 	}
 	return nil
 }
 
-// Sweep ends the stream's dependence on the memberships for which it has not asked since the last call.
-func (s *Stream) Sweep() {
-	for tenant, d := range s.followed {
-		if d.used {
-			d.used, d.confirmed = false, false
-			s.followed[tenant] = d
-		} else {
-			s.leave(tenant)
-		}
-	}
-}
-
 // follow makes the stream depend on the caller's having a role in a tenant, or none.
 func (s *Stream) follow(ctx context.Context, tenant, role string, limited bool) error {
-	c := s.cache
-	key := c.members.Key(tenant, s.caller.Name)
-	d, known := s.followed[tenant]
-	switch {
-	case key == "":
+	c, earlier := s.cache, s.followed[tenant]
+	if earlier != nil && earlier.role == role {
+		earlier.used = true
 		return nil
-	case known && d.role == role:
-		d.used = true
-		s.followed[tenant] = d
+	}
+	key := c.members.Key(tenant, s.caller.Name)
+	if key == "" {
 		return nil
 	}
 	// A transaction can have seen a newer role than the cache. An old entry could expire before Run has read it again.
@@ -140,51 +163,78 @@ func (s *Stream) follow(ctx context.Context, tenant, role string, limited bool) 
 		defer cancel()
 		c.share(clean, s.account, key)
 	}
-	s.leave(tenant)
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	e = c.entries[key]
+	// The read was slow, or the role has changed meanwhile. The message may also have been masked for the earlier role.
+	if !e.isFresh() || e.role != role || earlier != nil {
+		s.unresolved.Store(true)
+		return ErrUnconfirmed
+	}
 	if limited {
 		if err := c.checkRoom(s, key); err != nil {
 			return err
 		}
 	}
-	e = c.entries[key]
-	if !e.isFresh() || e.role != role { // the read was slow, or the role has changed meanwhile
-		return errUnknown()
-	}
 	if e.streams == nil {
 		e.streams = map[*Stream]struct{}{}
 	}
 	e.streams[s] = struct{}{}
-	d = dependency{entry: e, key: key, used: true, limited: limited}
-	c.addFollower(s, d)
-	s.followed[tenant] = d
+	s.followed[tenant] = &dependency{entry: e, key: key, used: true, limited: limited}
+	c.addFollower(s, s.followed[tenant])
 	return nil
 }
 
-func (s *Stream) leave(tenant string) {
-	d, ok := s.followed[tenant]
-	if !ok {
+func (s *Stream) leaveIf(matches func(*dependency) bool) {
+	if len(s.followed) == 0 {
 		return
 	}
 	s.cache.mu.Lock()
 	defer s.cache.mu.Unlock()
-	delete(d.streams, s)
-	s.cache.removeFollower(s, d)
-	delete(s.followed, tenant)
-}
-
-// Send sends a message, unless the stream has ended. The message has nothing that was committed after the caller's removal.
-func (s *Stream) Send(ctx context.Context, m any) error {
-	s.reread(ctx)
-	if s.check() != nil {
-		return context.Canceled // as the handler's context does. Serve returns the reason
+	for tenant, d := range s.followed {
+		if matches(d) {
+			delete(s.followed, tenant)
+			delete(d.streams, s)
+			s.cache.removeFollower(s, d)
+			s.cache.dropIfUnused(d.key)
+		}
 	}
-	return s.send(m)
 }
 
-// reread reads the memberships on which the stream depends, and ends it unless they are unchanged. The cache may not know of a
-// removal yet, but a read that begins after the data was read sees every removal that precedes that data.
+// Send sends a message with data, which has nothing that was committed after the caller's removal. It waits for as long as a
+// role is unconfirmed.
+func (s *Stream) Send(ctx context.Context, m any) error { return s.sendConfirmed(ctx, m, false) }
+
+// SendEmpty is like Send for a message after which the client shows nothing.
+func (s *Stream) SendEmpty(ctx context.Context, m any) error {
+	if s.empty {
+		return s.send(m)
+	}
+	return s.sendConfirmed(ctx, m, true) // that the data is gone is a change too
+}
+
+// sendConfirmed sends m once each role has been read after m's data. The cache may not know of a removal yet, but such a read
+// sees every removal that precedes that data.
+func (s *Stream) sendConfirmed(ctx context.Context, m any, empty bool) error {
+	if s.cache == nil {
+		return s.send(m)
+	}
+	since := now()
+	s.reread(ctx)
+	for {
+		ready, err := s.admit(since, empty)
+		if ready {
+			return s.send(m)
+		}
+		if err == nil {
+			err = supervise.Sleep(ctx, refreshInterval) // Run keeps reading, for all streams at once
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
 func (s *Stream) reread(ctx context.Context) {
 	var keys []string
 	for _, d := range s.followed {
@@ -196,37 +246,53 @@ func (s *Stream) reread(ctx context.Context) {
 		return
 	}
 	s.account.Charge(time.Duration(len(keys)) * refreshPrice)
-	clean, cancel := detached(ctx, readTimeout)
+	clean, cancel := detached(ctx, lifetime) // a slower read would confirm nothing
 	defer cancel()
-	var found atomic.Int64
-	s.cache.load(clean, keys, func(string) { found.Add(1) }) // another role ends the stream
-	if found.Load() < int64(len(keys)) {
-		s.cache.mu.Lock()
-		defer s.cache.mu.Unlock()
-		s.end(errUnknown())
-	}
+	s.cache.load(clean, keys, func(string) {})
 }
 
-// check returns the reason why the stream has ended, or nil. It does not rely on the entry's timer, because a process that
-// was frozen can run a handler first.
-func (s *Stream) check() error {
+// admit reports whether a message whose data precedes since may be sent now. If so, the client counts as having it.
+func (s *Stream) admit(since moment, empty bool) (ready bool, _ error) {
+	s.cache.mu.Lock()
+	defer s.cache.mu.Unlock()
+	if s.err != nil {
+		return false, context.Canceled // as the handler's context does. Serve returns the reason
+	}
+	ready = true
+	for _, d := range s.followed {
+		if d.ended != nil {
+			return false, ErrUnconfirmed
+		}
+		isConfirmed := d.isFresh() && (d.confirmed || !d.asked.before(since))
+		ready = ready && (isConfirmed || d.role == "") // a user who is no member has nothing to lose
+	}
+	if ready {
+		s.empty = empty
+	}
+	return ready, nil
+}
+
+// Unconfirmed reports whether the client shows data that it may have lost the right to, or that cannot be updated for lack of a
+// role. It is safe for concurrent use.
+func (s *Stream) Unconfirmed() bool {
 	if s.cache == nil {
-		return nil
+		return false
 	}
 	s.cache.mu.Lock()
 	defer s.cache.mu.Unlock()
+	unconfirmed := s.unresolved.Load()
 	for _, d := range s.followed {
-		if !d.isFresh() {
-			s.end(errUnknown())
-		}
+		unconfirmed = unconfirmed || d.role != "" && !d.isFresh()
 	}
-	return s.err
+	return unconfirmed && !s.empty
 }
 
-// end ends the stream, unless it has ended. The cache's mutex must be held.
-func (s *Stream) end(err error) {
-	if s.err == nil {
-		s.err = err
+// interrupt reacts to the change of a role. The cache's mutex must be held.
+func (s *Stream) interrupt(why error) {
+	if s.empty {
+		supervise.Signal(s.changed)
+	} else if s.err == nil {
+		s.err = why
 		s.cancel()
 	}
 }

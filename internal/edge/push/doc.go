@@ -1,4 +1,4 @@
-// Package push implements rkcy.edge.v1.PushService. It checks the requests, sends the heartbeats, and shows each
+// Package push implements rkcy.edge.v1.PushService. It checks the requests, and shows each
 // subscriber what it may see of the two kinds of live data:
 //
 //	change feeds ─┬─► live queries (package livequery) ─► subscriber ─► SubscribeQuery, Subscribe

@@ -5,10 +5,7 @@ import (
 	"errors"
 
 	"google.golang.org/grpc"
-	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -17,21 +14,15 @@ import (
 
 // SubscribeQuery implements edgev1.PushServiceServer.
 func (s *Service) SubscribeQuery(in *edgev1.SubscribeQueryRequest, out grpc.ServerStreamingServer[edgev1.QueryEvent]) error {
-	h, err := s.started()
-	if err != nil {
-		return err
-	}
 	query, err := s.cfg.OpenQuery(out.Context(), in)
 	if err != nil {
 		return err
 	}
 	defer query.Close()
-	beat, stop := h.heartbeats.start(out.Context(), in.GetHeartbeatMs(), func(stale bool) error {
-		return out.Send(&edgev1.QueryEvent{Heartbeat: true, Stale: stale})
-	})
-	defer stop()
-	err = s.follow(out, h, beat, func(ctx context.Context, resolve access.Resolver, run dispatch.QueryRunner) (proto.Message, error) {
-		return query.Call(ctx, resolve, run)
+	heartbeat := func(stale bool) any { return &edgev1.QueryEvent{Heartbeat: true, Stale: stale} }
+	err = s.serve(out, in.GetHeartbeatMs(), heartbeat, func(ctx context.Context, c client) error {
+		sub := &subscriber{client: c, view: query.Call, differences: query.Differences, logger: s.cfg.Logger}
+		return sub.follow(ctx)
 	})
 	// A query can involve several tenants, so only its next run can tell what is left.
 	if errors.Is(err, memberships.ErrRemoved) {

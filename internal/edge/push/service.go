@@ -16,14 +16,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/internal/edge/livequery"
 	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
+	"github.com/rocketcycle/rocketcycle/internal/edge/stream"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/logreader"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// lookupTimeout bounds an offset lookup or a read of an instance.
+// lookupTimeout bounds the read of an instance.
 const lookupTimeout = 15 * time.Second
 
 // Log is the source of all events. Its methods must be safe for concurrent use.
@@ -61,10 +61,11 @@ type Service struct {
 }
 
 type hubs struct {
-	feeds      *changefeed.Set
-	queries    *livequery.Hub
-	lists      *livelist.Hub
-	heartbeats *heartbeats
+	feeds   *changefeed.Set
+	queries *livequery.Hub
+	lists   *livelist.Hub
+	probe   *stream.Probe
+	bases   bases
 }
 
 // New returns a service that rejects calls until Start is called.
@@ -78,7 +79,11 @@ func New(cfg Config) *Service {
 
 // Start connects the service to the log, which is read only on demand. It must be called once.
 func (s *Service) Start(log Log) {
-	h := &hubs{heartbeats: newHeartbeats(log)}
+	h := &hubs{probe: stream.NewProbe(func(ctx context.Context) error {
+		partitions := log.Layout().Partitions(logreader.KindStorage)
+		_, err := log.End(ctx, partitions[:min(1, len(partitions))])
+		return err
+	})}
 	h.feeds = changefeed.NewSet(log, s.cfg.Lists.Positions, s.cfg.Logger, func(feed *changefeed.Feed, batch []logrecord.Record) {
 		h.queries.Take(feed, batch)
 	})
@@ -112,15 +117,8 @@ func (s *Service) Close() {
 		h.lists.Close()
 		h.queries.Close()
 		h.feeds.Close()
-		h.heartbeats.close()
+		h.probe.Close()
 	}
-}
-
-func (s *Service) started() (*hubs, error) {
-	if h := s.hubs.Load(); h != nil {
-		return h, nil
-	}
-	return nil, txn.Errorf(errcode.Unavailable, "the edge is starting; try again")
 }
 
 // Service returns the description with which an edge registers s.

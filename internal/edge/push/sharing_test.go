@@ -2,7 +2,10 @@ package push_test
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
+	"maps"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -14,9 +17,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
-	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/internal/edge/livequery"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -79,7 +83,7 @@ func (c callers) watchKey(p auth.Principal, key, command string) (next func() (s
 		ctx, cancel := context.WithTimeout(ctx, time.Minute)
 		defer cancel()
 		if started {
-			if err := w.Wait(ctx, livelist.Heartbeat{}); err != nil {
+			if err := w.Wait(ctx, nil); err != nil {
 				return "", err
 			}
 		}
@@ -290,5 +294,60 @@ func TestQueryOfConcernThatEdgeDoesNotKnowYetRunsAgain(t *testing.T) {
 		c.log.processor.takeRuns()
 		c.log.processor.store("k", &rkcyv1.Instance{Version: 3, Value: []byte{3}}) // no feed has this change
 		c.want(ann, "\x03")
+	})
+}
+
+func TestMemberJoinsLargeAudienceWithOneRun(t *testing.T) {
+	withCallers(t, func(t *testing.T, c callers) {
+		const members, queries = 2500, 10
+		var changes atomic.Uint64
+		// Each run reads k, and the memberships of its caller and its sharers, whose keys are their names.
+		c.log.processor.setAfter(func(ctx context.Context, result *txn.Result, reads *rkcyv1.ReadSet) error {
+			check := &rkcyv1.RoleCheck{Tenant: "acme", Role: "VIEWER", Sharers: map[string]string{}}
+			result.Version, reads.Concerns = 1+changes.Load(), []string{"a"}
+			versions := map[uint64]uint64{txnstate.InstanceHash("a", "k"): result.Version}
+			for _, name := range append(slices.Clip(txnctx.SharersOf(ctx)), access.CallerFrom(ctx).Name) {
+				check.Sharers[name] = "VIEWER"
+				versions[txnstate.InstanceHash("a", name)] = 1
+			}
+			reads.Roles, reads.Instances, reads.Versions = []*rkcyv1.RoleCheck{check}, slices.Sorted(maps.Keys(versions)), nil
+			for _, instance := range reads.GetInstances() {
+				reads.Versions = append(reads.Versions, versions[instance])
+			}
+			return nil
+		})
+		step := txn.Step{Function: "Board", Access: rkcyv1.Access_ACCESS_READ}
+		var watchers []*livequery.Watcher
+		join := func() {
+			ctx := auth.WithPrincipal(t.Context(), user(fmt.Sprint("member", len(watchers))))
+			watchers = append(watchers, c.hub.NewWatcher(ctx))
+			if _, err := watchers[len(watchers)-1].Latest(ctx, step); err != nil {
+				t.Fatal(err)
+			}
+			synctest.Wait()
+		}
+		join()
+		c.log.processor.takeRuns() // the first one has started the feeds
+		for len(watchers) < members {
+			join()
+		}
+		if runs, left := c.log.processor.takeRuns(), c.hub.Stats().Queries; runs != members-1 || left != queries {
+			t.Errorf("%d members have joined with %d runs, and have %d queries", members-1, runs, left)
+		}
+		c.log.change(t, fmt.Sprint("member", members-1), 0)
+		if runs := c.log.processor.takeRuns(); runs != 1 {
+			t.Errorf("the removal of the last member has caused %d runs, want 1", runs)
+		}
+		changes.Add(1)
+		c.log.change(t, "k", 2)
+		if runs := c.log.processor.takeRuns(); runs != queries {
+			t.Errorf("a change has caused %d runs, want %d", runs, queries)
+		}
+		for i, w := range watchers {
+			result, err := w.Latest(auth.WithPrincipal(t.Context(), user(fmt.Sprint("member", i))), step)
+			if err != nil || result.Version != 2 {
+				t.Fatalf("member %d has %v, %v", i, result, err)
+			}
+		}
 	})
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 
 	"google.golang.org/grpc"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
@@ -19,23 +18,24 @@ import (
 
 // Subscribe implements edgev1.PushServiceServer. It follows the built-in read of the instance as a live query.
 func (s *Service) Subscribe(in *edgev1.SubscribeRequest, out grpc.ServerStreamingServer[edgev1.InstanceEvent]) error {
-	h, err := s.started()
-	if err != nil {
-		return err
-	}
 	if err := s.checkSubscription(access.CallerFrom(out.Context()), in); err != nil {
 		return err
 	}
-	beat, stop := h.heartbeats.start(out.Context(), in.GetHeartbeatMs(), func(stale bool) error {
-		return out.Send(&edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_HEARTBEAT, Stale: stale})
-	})
-	defer stop()
-	return s.follow(out, h, beat, func(ctx context.Context, resolve access.Resolver, run dispatch.QueryRunner) (proto.Message, error) {
+	view := func(ctx context.Context, resolve access.Resolver, run dispatch.QueryRunner) (*dispatch.Event, error) {
 		state, err := s.read(ctx, in, run)
 		if err != nil {
 			return nil, err
 		}
-		return s.instanceEvent(ctx, in, resolve, state)
+		event, err := s.instanceEvent(ctx, in, resolve, state)
+		if err != nil {
+			return nil, err
+		}
+		event.Kind = edgev1.InstanceEvent_CHANGED
+		return dispatch.NewEvent(event, event.GetVersion() == 0)
+	}
+	heartbeat := func(stale bool) any { return &edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_HEARTBEAT, Stale: stale} }
+	return s.serve(out, in.GetHeartbeatMs(), heartbeat, func(ctx context.Context, c client) error {
+		return (&subscriber{client: c, view: view, logger: s.cfg.Logger}).follow(ctx)
 	})
 }
 

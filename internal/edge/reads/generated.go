@@ -24,7 +24,17 @@ func (s *Service) ReadDirectly(ctx context.Context, step txn.Step) (_ txn.Result
 		return txn.Result{}, true, err
 	}
 	defer release()
-	result, err := s.readAsCaller(ctx, rule, step)
+	if err := payForKeys(ctx, 1); err != nil {
+		return txn.Result{}, true, err
+	}
+	var result txn.Result
+	if access.CallerFrom(ctx).EndUser {
+		result, err = s.readAsUser(ctx, rule, step)
+	} else {
+		s.cfg.Reader.Get(ctx, step.Concern, []string{step.Key}, func(_ int, f Found) {
+			result, err = txn.Result{ID: f.ID, Value: f.Instance.GetValue(), Version: f.Instance.GetVersion()}, f.Err
+		})
+	}
 	if err == nil && result.Version == 0 {
 		missing := txn.Errorf(errcode.NotFound, "%s %q does not exist", step.Concern, step.Key)
 		err = txnstate.StepError(missing, &rkcyv1.Step{Concern: step.Concern, Key: step.Key, Command: step.Command})
@@ -32,24 +42,21 @@ func (s *Service) ReadDirectly(ctx context.Context, step txn.Step) (_ txn.Result
 	return result, true, err
 }
 
-// readAsCaller returns what the built-in read returns to the caller in ctx, or version 0 if that sees no instance. The gateway
+// readAsUser returns what the built-in read returns to the end user in ctx, or version 0 if that sees no instance. The gateway
 // then treats it like the result of a transaction, and so masks the instances within it.
 //
 // One read each of the instance and of the caller's membership is not enough, in either order: the caller would see what was
 // written just after its removal, or what was erased just before it joined. They are therefore read in turn, until one has kept its
 // version. That one was current when the other was read in between.
-func (s *Service) readAsCaller(ctx context.Context, rule *access.Rule, step txn.Step) (txn.Result, error) {
+func (s *Service) readAsUser(ctx context.Context, rule *access.Rule, step txn.Step) (txn.Result, error) {
 	caller := access.CallerFrom(ctx)
 	// earlier and membership are from the previous round. memberKey is empty if there has been none.
 	var earlier, membership *rkcyv1.Instance
 	var memberKey string
-	if err := payForKeys(ctx, 1); err != nil {
-		return txn.Result{}, err
-	}
 	for {
 		stored, err := s.cfg.Reader.One(ctx, step.Concern, step.Key)
-		if err != nil || stored.GetVersion() == 0 || !caller.EndUser {
-			return txn.Result{Value: stored.GetValue(), Version: stored.GetVersion()}, err
+		if err != nil || stored.GetVersion() == 0 {
+			return txn.Result{}, err
 		}
 		if memberKey != "" && stored.GetVersion() == earlier.GetVersion() {
 			return maskResult(ctx, rule, caller, stored)

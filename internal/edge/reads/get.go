@@ -11,9 +11,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/semaphore"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
+	"github.com/rocketcycle/rocketcycle/internal/limit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -46,12 +46,12 @@ type Reader struct {
 	cfg         ReaderConfig
 	remoteReads atomic.Uint64
 	// unpaid limits the reads of a caller with a budget. Their price is known only afterward, so a burst must not get far ahead.
-	unpaid semaphore.Keyed[budget.Account]
+	unpaid limit.Queue[budget.Account]
 }
 
 // NewReader returns a Reader.
 func NewReader(cfg ReaderConfig) *Reader {
-	return &Reader{cfg: cfg, unpaid: semaphore.Keyed[budget.Account]{Permits: maxTransactions}}
+	return &Reader{cfg: cfg, unpaid: limit.Queue[budget.Account]{Turns: maxTransactions}}
 }
 
 // RemoteReads returns the number of keys that were read from other nodes.
@@ -65,6 +65,8 @@ type Found struct {
 	// Node is the other node that has served the read, or "".
 	Node          string
 	InTransaction bool
+	// ID is that of the transaction, if it has found the instance.
+	ID txn.ID
 }
 
 // Get calls each once for every key, with its index, and possibly concurrently. A result reflects every transaction that was
@@ -164,7 +166,7 @@ func (r *Reader) runTransaction(ctx context.Context, concern, key string) Found 
 	budget.From(ctx).Charge(budget.Logged(len(key))) // no processor charges for a request without a caller
 	found := Found{InTransaction: true}
 	if err == nil {
-		found.Instance = &rkcyv1.Instance{Value: result.Value, Version: result.Version}
+		found.Instance, found.ID = &rkcyv1.Instance{Value: result.Value, Version: result.Version}, result.ID
 	} else if txn.CodeOf(err) != errcode.NotFound {
 		found.Err = err
 	}
@@ -177,11 +179,11 @@ func (r *Reader) awaitPermit(ctx context.Context) (release func(), err error) {
 	if account == (budget.Account{}) {
 		return func() {}, nil
 	}
-	release, err = r.unpaid.Acquire(ctx, account)
+	ticket, err := r.unpaid.Acquire(ctx, account)
 	if err != nil {
 		return nil, txn.Errorf(errcode.Unavailable, "the request ended while it waited for the caller's other reads; try again")
 	}
-	return release, nil
+	return ticket.Leave, nil
 }
 
 // outlastClient returns a context that ends with ctx, but for a caller with a budget not before minReadTime. The edge learns

@@ -51,7 +51,7 @@ func EndUserValue(rules *access.Rules, c txn.Caller, resolve access.Resolver, r 
 	if value == nil || !ForSubmitter(CallOf(r)) {
 		return nil, nil // the user sees nothing
 	}
-	visible, err := rules.FilterResolving(c, resolve, value)
+	visible, _, err := access.View{Rules: rules, Caller: c, Resolve: resolve}.Response(access.Response{Message: value})
 	if value, _ = visible.(*anypb.Any); value.GetTypeUrl() == "" { // it was an invisible instance
 		return nil, err
 	}

@@ -269,18 +269,18 @@ func (run *sharedRun) retry(missed []*Call, isOutcome, isPersonal bool) (next []
 	byRoles := map[string][]*Call{}
 	for _, call := range missed {
 		caller := call.caller()
+		place, roles := run.audience.Place(caller, run.response.GetReads())
 		// If the run has had no room to check the caller's roles, that was no try. It had room for others, so this ends.
-		if !isOutcome || run.audience.Invited(caller) {
+		if !isOutcome || place != txnstate.Unchecked {
 			call.sharing.misses++
 		}
 		// The leader of a refused run must not lead the next, and finds out by itself whether it was the cause. Anonymous
 		// users are all the same txn.Caller, but each address has its own budget.
 		hasLed := caller == run.audience.Leader && call.txn().GetCaller() == run.txn().GetCaller()
-		if isPersonal || call.sharing.misses >= maxMisses || hasLed {
+		if isPersonal || isOutcome && place == txnstate.Alone || call.sharing.misses >= maxMisses || hasLed {
 			next = append(next, call)
 			continue
 		}
-		roles, _ := run.audience.RolesOf(caller, run.response.GetReads())
 		byRoles[roles] = append(byRoles[roles], call)
 	}
 	for _, calls := range byRoles {

@@ -10,7 +10,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/anypb"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/difference"
 	"github.com/rocketcycle/rocketcycle/internal/edge/listcopy"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
@@ -31,13 +33,20 @@ func SubscribeQuery[Out proto.Message](
 	if err != nil {
 		return status.Errorf(codes.InvalidArgument, "the request cannot be encoded: %v", err)
 	}
-	request := &edgev1.SubscribeQueryRequest{Request: body, HeartbeatMs: defaultHeartbeatMs}
+	request := &edgev1.SubscribeQueryRequest{Request: body, HeartbeatMs: defaultHeartbeatMs, Differences: true}
 	request.Service, request.Method, _ = strings.Cut(strings.TrimPrefix(method, "/"), "/")
 	var last *edgev1.QueryEvent
 	open := func(ctx context.Context, push edgev1.PushServiceClient, _ bool) (grpc.ServerStreamingClient[edgev1.QueryEvent], error) {
 		return push.SubscribeQuery(ctx, request)
 	}
 	return follow(ctx, c, open, request.GetHeartbeatMs(), func(e *edgev1.QueryEvent) error {
+		if e.GetDifference() != nil {
+			value, err := difference.Apply(last.GetResponse().GetValue(), e.GetDifference())
+			if err != nil {
+				return status.Error(codes.Internal, err.Error())
+			}
+			e = &edgev1.QueryEvent{Response: &anypb.Any{TypeUrl: last.GetResponse().GetTypeUrl(), Value: value}}
+		}
 		if proto.Equal(e, last) { // a resumed stream can start with what the last one ended with
 			return nil
 		}

@@ -60,11 +60,14 @@ type streamCodecKey struct{}
 
 // EncodeFor encodes p for the stream with the context ctx, so that sending it there costs no more than its bytes.
 func (p *Prepared) EncodeFor(ctx context.Context, logger *slog.Logger) {
-	codec, ok := ctx.Value(streamCodecKey{}).(frame.Codec)
-	if !ok {
-		codec = frame.Proto
+	_, _ = p.encoded(codecOfStream(ctx), logger) // sending p returns the error
+}
+
+func codecOfStream(ctx context.Context) frame.Codec {
+	if codec, ok := ctx.Value(streamCodecKey{}).(frame.Codec); ok {
+		return codec
 	}
-	_, _ = p.encoded(codec, logger) // sending p returns the error
+	return frame.Proto
 }
 
 func (p *Prepared) encoded(codec frame.Codec, logger *slog.Logger) ([]byte, error) {

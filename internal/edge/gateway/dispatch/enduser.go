@@ -34,14 +34,14 @@ func (v *visibility) mask(r *RequestCtx, resolve access.Resolver, response acces
 	return out, err
 }
 
-// filter is access.Rules.FilterResponse for a response of the named method. In development, it logs what that has lost.
+// filter is access.View.Response for a response of the named method. In development, it logs what that has lost.
 func (v *visibility) filter(
 	method string, c txn.Caller, resolve access.Resolver, response access.Response,
 ) (_ proto.Message, hidden bool, _ error) {
 	if v.warnings != nil && response.Decisions == nil {
 		response.Decisions = &access.Decisions{}
 	}
-	out, hidden, err := v.rules.FilterResponse(c, resolve, response)
+	out, hidden, err := access.View{Rules: v.rules, Caller: c, Resolve: resolve}.Response(response)
 	if v.warnings != nil && err == nil {
 		for _, name := range response.Decisions.Removed() {
 			v.warnings.Once("a response has lost a "+string(name)+" that its caller may not see", "method", method[1:],

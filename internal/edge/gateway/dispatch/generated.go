@@ -241,6 +241,9 @@ func (c *Calls) waitToSubmit(r *RequestCtx, client *txnsubmit.Client) (st *statu
 	t := &r.transaction
 	if t.request.Step.ReadOnly() {
 		t.result, settled, t.err = r.Target.leased.read(ctx, t.request.Step)
+		if t.result.ID != (txn.ID{}) { // the owner could not serve it
+			r.setHeader(TxnIDKey, t.result.ID.String())
+		}
 		return nil, settled
 	}
 	t.err = client.AwaitTurn(ctx)

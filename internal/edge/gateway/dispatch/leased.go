@@ -8,8 +8,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// A DirectReader returns the outcome that the built-in read in step would have for the caller in ctx, but without a transaction's
-// ID. If served is false, that transaction has to run. See docs/design/reads.md#generated-reads.
+// A DirectReader returns the outcome that the built-in read in step would have for the caller in ctx. If served is false,
+// its transaction has to run. See docs/design/reads.md#generated-reads.
 type DirectReader func(ctx context.Context, step txn.Step) (_ txn.Result, served bool, _ error)
 
 // directReaderOf returns the DirectReader that a method tries before its transaction, or nil.

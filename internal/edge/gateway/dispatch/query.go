@@ -1,7 +1,10 @@
 package dispatch
 
 import (
+	"bytes"
 	"context"
+	"crypto/sha256"
+	"hash/crc32"
 	"maps"
 	"strconv"
 	"sync/atomic"
@@ -12,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
@@ -21,8 +25,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
-	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -32,17 +36,19 @@ import (
 // maxQueryBytes limits the request of an end user's live query, which is decoded for each event and sent for each run.
 const maxQueryBytes = 16 << 10
 
-// Query is one subscriber's live query, as a call of a method that is made again for each event. Only the transaction
-// inside that call can be shared, so the checks, the interceptors and the masking are always the subscriber's own. See
+// Query is one subscriber's live query, as a call of a method that is made again for each event. The checks and the interceptors
+// are always the subscriber's own. It shares the transaction, and the masking with those who see the same. See
 // docs/design/live-queries.md#sharing. A Query is not safe for concurrent use.
 type Query struct {
+	// Differences is true if the client may get a difference in place of a response.
+	Differences bool
+
 	invoker *Invoker
 	hooks   *hooks
 	timeout time.Duration
 	conn    *ConnCtx
 	client  *Client
 	method  *Method
-	step    func(proto.Message) (txn.Step, error)
 	body    []byte
 	memory  admission.Reservation
 }
@@ -54,6 +60,23 @@ type QueryOutcome struct {
 	Version uint64
 	// Failure is the error of the function, or nil.
 	Failure error
+	// Memo is shared by the subscribers who have this outcome.
+	Memo *txnsubmit.Memo
+}
+
+// Event is what a subscriber sees of an outcome. It is immutable.
+type Event struct {
+	*Prepared
+	// Sum is equal for equal events.
+	Sum [sha256.Size]byte
+	// Empty is true if the client shows no data after the event, as for a missing instance.
+	Empty bool
+}
+
+// NewEvent returns the Event with a message, which the caller must not modify afterward.
+func NewEvent(m proto.Message, empty bool) (*Event, error) {
+	raw, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
+	return &Event{Prepared: Prepare(m), Sum: sha256.Sum256(raw), Empty: empty}, err
 }
 
 // QueryRunner returns the latest outcome of a read-only step. An error ends the subscription.
@@ -72,30 +95,44 @@ func (c *Calls) OpenQuery(ctx context.Context, in *edgev1.SubscribeQueryRequest)
 	}
 	q := &Query{
 		invoker: c.Invoker, hooks: c.hooks, timeout: c.Config.DefaultTimeout,
-		conn: r.Conn, client: r.Client, method: m, body: in.GetRequest(), memory: admission.EmptyFrom(ctx),
+		conn: r.Conn, client: r.Client, method: m, memory: admission.EmptyFrom(ctx),
 	}
-	if generated, ok := m.Impl.(rkcyimpl.Service); ok {
-		_, methods := generated.RkcyMethods()
-		q.step = methods[m.ShortName].Step
-	}
-	if q.step == nil {
+	if m.gen == nil {
 		return nil, q.errNotLive("it is written by hand, so nobody knows what it reads; make it a function with the option read_only")
 	}
+	// A difference refers to bytes that the client has, which neither JSON nor an interceptor of the stream need preserve. Such an
+	// interceptor could not inspect it either.
+	q.Differences = in.GetDifferences() && codecOfStream(ctx) == frame.Proto && len(c.Config.StreamInterceptors) == 0
 	q.conn.Codec = frame.Proto
-	if in.GetJson() != "" {
-		if len(q.body) > 0 {
-			return nil, txn.Errorf(errcode.InvalidArgument, "both request and json are set; use only one")
-		}
-		q.conn.Codec, q.body = frame.JSON, []byte(in.GetJson())
-	}
-	if r.Client.Caller.EndUser && len(q.body) > maxQueryBytes {
-		return nil, errQueryTooLarge()
-	}
-	// Unlike that of other streams, the request stays in memory until the end.
-	if st := q.memory.Grow(admission.ListBytes, requestBytes(m, q.conn.Codec, q.body)); st != nil {
-		return nil, st.Err()
+	if err := q.setRequest(in); err != nil {
+		q.Close()
+		return nil, err
 	}
 	return q, nil
+}
+
+// setRequest keeps the method's request in the binary encoding.
+func (q *Query) setRequest(in *edgev1.SubscribeQueryRequest) (err error) {
+	as, body := frame.Proto, in.GetRequest()
+	if in.GetJson() != "" {
+		if len(body) > 0 {
+			return txn.Errorf(errcode.InvalidArgument, "both request and json are set; use only one")
+		}
+		as, body = frame.JSON, []byte(in.GetJson())
+	}
+	if q.client.Caller.EndUser && len(body) > maxQueryBytes {
+		return errQueryTooLarge()
+	}
+	// Unlike that of other streams, the request stays in memory until the end.
+	if st := q.memory.Grow(admission.ListBytes, requestBytes(q.method, as, body)); st != nil {
+		return st.Err()
+	}
+	request := q.method.Input.New().Interface()
+	if err := DecodeBody(as, q.method, body, request); err != nil {
+		return err
+	}
+	q.body, err = codec.Marshal(request)
+	return err
 }
 
 func errQueryTooLarge() error {
@@ -113,7 +150,7 @@ func (q *Query) errNotLive(reason string) error {
 
 // Call calls the method, with run in place of its transaction, and returns the event for the client. Equal outcomes have
 // equal encodings. An error ends the subscription.
-func (q *Query) Call(ctx context.Context, resolve access.Resolver, run QueryRunner) (*edgev1.QueryEvent, error) {
+func (q *Query) Call(ctx context.Context, resolve access.Resolver, run QueryRunner) (*Event, error) {
 	c, m := q.invoker, q.method
 	r := &RequestCtx{Conn: q.conn, Client: q.client, Target: m, Body: q.body, resolve: resolve}
 	if st := q.hooks.before(r); st != nil { // the check of the stream names only the platform's method
@@ -129,43 +166,96 @@ func (q *Query) Call(ctx context.Context, resolve access.Resolver, run QueryRunn
 	ctx = txnctx.WithRequest(ctx, m.ShortName, q.client.Name)
 
 	var followed atomic.Bool // an interceptor may call the method on another goroutine
-	info := &grpc.UnaryServerInfo{Server: m.Impl, FullMethod: m.Name}
-	out, err := c.intercept(ctx, r, in, info, func(ctx context.Context, in any) (any, error) {
-		result, err := q.run(ctx, in, run)
+	follow := func(ctx context.Context, step txn.Step) (QueryOutcome, error) {
+		if !step.ReadOnly() || step.Saga {
+			return QueryOutcome{}, q.errNotLive("it may write; if it does not, give its function the option read_only")
+		}
+		result, err := run(ctx, step)
 		if err != nil {
-			return nil, err
+			return result, err
 		}
 		followed.Store(true)
 		if result.Failure != nil {
 			failure := *txn.AsError(result.Failure) // other subscribers share it, and an interceptor may modify it
 			failure.Details = maps.Clone(failure.Details)
-			return nil, &failure
+			return result, &failure
 		}
-		out := m.Output.New().Interface()
-		if err := codec.UnmarshalUntrusted(result.Value, out); err != nil {
-			return nil, txn.Errorf(errcode.Internal, "the result is not a %s: %w", m.Output.Descriptor().FullName(), err)
-		}
-		return out, nil
-	})
+		return result, nil
+	}
+	show := q.showShared
+	if len(c.interceptors) > 0 || m.masksFor(q.client.Caller) {
+		show = q.showIntercepted
+	}
+	event, err := show(ctx, r, in, follow)
+	switch {
 	// An error is an event only if a change can end it. That is not true of a refusal before the function, or of an outage.
-	if err != nil && (!followed.Load() || isOutage(rpcstatus.Of(err))) {
+	case err != nil && (!followed.Load() || isOutage(rpcstatus.Of(err))):
+		return nil, err
+	case err != nil:
+		return errorEvent(rpcstatus.Complete(c.failures.mapper.ClientStatus(ctx, m.Name, err)).Proto())
+	case !followed.Load():
+		return nil, q.errNotLive("an interceptor has responded in its place, so there is nothing to follow")
+	}
+	return event, nil
+}
+
+// eventKey is the key of a renderedEvent in a txnsubmit.Memo. It is the checksum of the body, which costs a small part of a hash.
+type eventKey uint32
+
+type renderedEvent struct {
+	body  []byte
+	event *Event
+}
+
+// showShared makes the event as a plain call makes its response, and so shares that work with the subscribers who see the same.
+func (q *Query) showShared(ctx context.Context, r *RequestCtx, in proto.Message, follow QueryRunner) (*Event, error) {
+	step, err := q.method.gen.Step(in)
+	if err != nil {
 		return nil, err
 	}
+	result, err := follow(ctx, step)
 	if err != nil {
-		return errorEvent(rpcstatus.Complete(c.failures.mapper.ClientStatus(ctx, m.Name, err)).Proto())
+		return nil, err
 	}
-	if !followed.Load() {
-		return nil, q.errNotLive("an interceptor has responded in its place, so there is nothing to follow")
+	r.memo.Store(result.Memo)
+	out, err := q.invoker.render(r, r.resolve, &txn.Result{Value: result.Value}, false)
+	if err != nil {
+		return nil, err
+	}
+	known, err := txnsubmit.Memoize(result.Memo, eventKey(crc32.ChecksumIEEE(out.body)), func() (renderedEvent, error) {
+		event, err := responseEvent(q.method.Output, out.body)
+		return renderedEvent{out.body, event}, err
+	})
+	if !bytes.Equal(known.body, out.body) { // another body has that checksum
+		return responseEvent(q.method.Output, out.body)
+	}
+	return known.event, err
+}
+
+// showIntercepted makes the event from a response of its own, which the interceptors may modify or replace.
+func (q *Query) showIntercepted(ctx context.Context, r *RequestCtx, in proto.Message, follow QueryRunner) (*Event, error) {
+	m := q.method
+	info := &grpc.UnaryServerInfo{Server: m.Impl, FullMethod: m.Name}
+	out, err := q.invoker.intercept(ctx, r, in, info, m.gen.handler(func(ctx context.Context, step txn.Step) (*txn.Result, error) {
+		result, err := follow(ctx, step)
+		return &txn.Result{Value: result.Value}, err
+	}))
+	if err != nil {
+		return nil, err
 	}
 	response, ok := out.(proto.Message)
 	if !ok || !response.ProtoReflect().IsValid() {
 		return nil, ErrNoMessage
 	}
-	value, err := canonical(response)
+	body, err := codec.Marshal(response)
 	if err != nil {
 		return nil, err
 	}
-	return &edgev1.QueryEvent{Response: logreader.Typed(proto.MessageName(response), value)}, nil
+	return responseEvent(response.ProtoReflect().Type(), body)
+}
+
+func responseEvent(t protoreflect.MessageType, body []byte) (*Event, error) {
+	return NewEvent(&edgev1.QueryEvent{Response: logreader.Typed(t.Descriptor().FullName(), codec.Canonical(t, body))}, false)
 }
 
 // isOutage reports whether st is no decision of a function. A function's own UNAVAILABLE, such as "the market is closed", is one.
@@ -173,36 +263,15 @@ func isOutage(st *status.Status) bool {
 	return (isServerFault(st.Code()) || st.Code() == codes.Canceled) && !outcome.IsApplicationError(st)
 }
 
-// run passes the step for a request to run.
-func (q *Query) run(ctx context.Context, in any, run QueryRunner) (QueryOutcome, error) {
-	request, ok := in.(proto.Message)
-	if !ok {
-		return QueryOutcome{}, ErrNoMessage
-	}
-	step, err := q.step(request)
-	if err != nil {
-		return QueryOutcome{}, err
-	}
-	if !step.ReadOnly() || step.Saga {
-		return QueryOutcome{}, q.errNotLive("it may write; if it does not, give its function the option read_only")
-	}
-	return run(ctx, step)
-}
-
 // errorEvent returns the event for an error. The details contain maps, whose order would otherwise vary.
-func errorEvent(st *spb.Status) (*edgev1.QueryEvent, error) {
-	raw, err := canonical(st)
+func errorEvent(st *spb.Status) (*Event, error) {
+	raw, err := codec.Marshal(st)
 	if err != nil {
 		return nil, err
 	}
 	event := &edgev1.QueryEvent{Error: &spb.Status{}}
-	return event, proto.Unmarshal(raw, event.Error)
-}
-
-func canonical(m proto.Message) ([]byte, error) {
-	raw, err := codec.Marshal(m)
-	if err != nil {
+	if err := proto.Unmarshal(codec.Canonical(st.ProtoReflect().Type(), raw), event.Error); err != nil {
 		return nil, err
 	}
-	return codec.Canonical(m.ProtoReflect().Type(), raw), nil
+	return NewEvent(event, true)
 }

@@ -28,8 +28,27 @@ type rendering struct {
 // sharedResult is a result that several calls of one method have, in one codec.
 type sharedResult struct {
 	message proto.Message
-	// last is the rendering for the last end user who needed another one. Most of the others can have it too.
-	last atomic.Pointer[maskedRendering]
+	// latest is a ring with the renderings for the last end users who needed another one. Most of the others can have one of them.
+	latest [8]atomic.Pointer[maskedRendering]
+	added  atomic.Uint32
+}
+
+// find returns a rendering that an end user can have, or nil.
+func (s *sharedResult) find(caller txn.Caller, resolve access.Resolver) (*maskedRendering, error) {
+	for i := range s.latest {
+		known := s.latest[i].Load()
+		if known == nil {
+			break
+		}
+		if same, err := known.decisions.HoldFor(caller, resolve); same || err != nil {
+			return known, err
+		}
+	}
+	return nil, nil
+}
+
+func (s *sharedResult) add(m *maskedRendering) {
+	s.latest[(s.added.Add(1)-1)%uint32(len(s.latest))].Store(m)
 }
 
 type maskedRendering struct {
@@ -65,7 +84,11 @@ func (c *Invoker) render(r *RequestCtx, resolve access.Resolver, result *txn.Res
 	value, version := result.Value, result.Version
 	shared, err := txnsubmit.Memoize(memo, key, func() (*sharedResult, error) {
 		out := r.Target.Output.New().Interface()
-		if err := codec.UnmarshalUntrusted(value, out); err != nil { // an older program may have stored it
+		decode := codec.UnmarshalUntrusted
+		if key.masked {
+			decode = codec.UnmarshalKnown
+		}
+		if err := decode(value, out); err != nil { // an older program may have stored it
 			return nil, txn.Errorf(errcode.Internal, "the result is not a %s: %w", r.Target.Output.Descriptor().FullName(), err)
 		}
 		return &sharedResult{message: out}, nil
@@ -79,6 +102,7 @@ func (c *Invoker) render(r *RequestCtx, resolve access.Resolver, result *txn.Res
 		})
 	}
 	response := access.Response{Message: shared.message, Authorized: !result.Repeated && c.visibility.checksMembership(r)}
+	response.Owned = memo == nil
 	if memo == nil || !key.masked || response.Authorized {
 		out, err := c.visibility.mask(r, resolve, response)
 		if err != nil {
@@ -90,14 +114,12 @@ func (c *Invoker) render(r *RequestCtx, resolve access.Resolver, result *txn.Res
 		return encode(out, [sha256.Size]byte{})
 	}
 
-	if last := shared.last.Load(); last != nil {
-		same, err := last.decisions.HoldFor(caller, resolve)
-		if err != nil {
-			return rendering{}, err
-		}
-		if same {
-			return last.rendering, nil
-		}
+	known, err := shared.find(caller, resolve)
+	if err != nil {
+		return rendering{}, err
+	}
+	if known != nil {
+		return known.rendering, nil
 	}
 	response.Decisions = &access.Decisions{}
 	out, err := c.visibility.mask(r, resolve, response)
@@ -111,7 +133,7 @@ func (c *Invoker) render(r *RequestCtx, resolve access.Resolver, result *txn.Res
 	}
 	own, err := encode(out, sha256.Sum256(raw))
 	if err == nil {
-		shared.last.Store(&maskedRendering{own, response.Decisions})
+		shared.add(&maskedRendering{own, response.Decisions})
 	}
 	return own, err
 }

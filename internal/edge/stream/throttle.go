@@ -1,4 +1,4 @@
-package push
+package stream
 
 import (
 	"context"
@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
-	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 )
 
 // throttle finds out whether the budget of a stream's caller holds up its updates for too long. It must not look at the real
@@ -35,7 +34,7 @@ func (t *throttle) check(ctx context.Context) bool {
 		t.began = time.Now()
 		t.trials.Go(func() { t.try(ctx) })
 	}
-	return t.late || livelist.Overdue(t.began)
+	return t.late || Overdue(t.began)
 }
 
 func (t *throttle) try(ctx context.Context) {
@@ -44,6 +43,6 @@ func (t *throttle) try(ctx context.Context) {
 	turn.Close()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.late = livelist.Overdue(t.began)
+	t.late = Overdue(t.began)
 	t.began = time.Time{}
 }
