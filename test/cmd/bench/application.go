@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+	costsv1 "github.com/rocketcycle/rocketcycle/test/cmd/bench/proto/costs/v1"
 	"github.com/rocketcycle/rocketcycle/test/internal/sale"
 )
 
@@ -37,6 +38,8 @@ const (
 	appSale = "sale"
 	// appTheater is the application of the "reads" workload.
 	appTheater = "theater"
+	// appCosts is the application of the "costs" workload.
+	appCosts = "costs"
 	// appSaleByEvent is appSale with the event as its partition key.
 	appSaleByEvent = "sale by event"
 	// appRelease is the release of the rpg that the game day rolls out.
@@ -67,6 +70,8 @@ type nodeConfig struct {
 	CacheBytes  int64  `json:"cache_bytes"`
 	// Active is the number of active processors; 0 is the default.
 	Active int `json:"active,omitempty"`
+	// Zone is the rack of the nearest broker, or empty.
+	Zone string `json:"zone,omitempty"`
 	// GRPC is the address of the edge. By default, it is a free port.
 	GRPC string `json:"grpc,omitempty"`
 	// TokenKey, if set, is the file with the key of the development tokens that identify end users.
@@ -94,6 +99,8 @@ func (c nodeConfig) application() node.Application {
 		return node.Application(sale.PartitionByEvent(sale.Application(partner.Client{})))
 	case appTheater:
 		return theaterApplication()
+	case appCosts:
+		return costsApplication()
 	case appRelease:
 		return withBank(application())
 	default:
@@ -107,6 +114,7 @@ func (c nodeConfig) platform() platformfile.Config {
 	for _, d := range app.Concerns {
 		concerns = append(concerns, &platformv1.Concern{
 			Name: new(d.Name), Partitions: new(cmp.Or(int32(c.Partitions), platformv1.Default_Concern_Partitions)),
+			Preload: new(c.App != appCosts || d.Name != costsv1.InvoiceConcern),
 		})
 	}
 	return app.Complete(platformfile.Config{File: &platformv1.File{

@@ -24,7 +24,7 @@ func runNode(ctx context.Context, cfg nodeConfig) error {
 		return err
 	}
 	n, err := node.New(node.Config{
-		Application: cfg.application(), Platform: cfg.platform(), Roles: node.AllRoles(), DevTokens: tokens,
+		Application: cfg.application(), Platform: cfg.platform(), Roles: node.AllRoles(), DevTokens: tokens, Zone: cfg.Zone,
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
 	})
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"google.golang.org/grpc"
 
+	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
 	edgeclient "github.com/rocketcycle/rocketcycle/pkg/edge/client"
 )
 
@@ -66,6 +67,9 @@ func (r *runner) deploy(ctx context.Context, environment string, data dataset, e
 	cfg := nodeConfig{
 		App: data.app, Bootstrap: r.at.bootstrap, DSN: dsn, Environment: environment, Partitions: r.o.partitionsFor(1),
 		CacheBytes: r.o.CacheBytes, Settings: r.o.Kafka,
+	}
+	if r.inZones() {
+		cfg.Zone = apachekafka.Zone(0)
 	}
 	if edit != nil {
 		edit(&cfg)

@@ -46,15 +46,10 @@ func (d *deployment) measure(ctx context.Context, workload string, run func() (m
 		return cell{}, err
 	}
 	ops := float64(m.all)
-	per := func(from, to time.Duration) float64 { return float64((to - from).Microseconds()) / ops }
 	c := cell{
 		System: d.system, Workload: workload, Committers: d.cfg.Committers, measured: m,
 		StoredRate: ops / took.Seconds(), RowsPer: float64(after.rows-before.rows) / ops,
-		CPU: cpuCost{
-			Callers: per(before.callers, after.callers), Server: per(before.servers.CPU, after.servers.CPU),
-			Broker: per(before.broker, after.broker), Database: per(before.database, after.database),
-		},
-		LoadAverage: loadAverage(), Server: newServerCell(before.servers, after.servers, m),
+		CPU: after.since(before, ops), LoadAverage: loadAverage(), Server: newServerCell(before.servers, after.servers, m),
 	}
 	d.progress(c)
 	return c, nil
@@ -66,6 +61,15 @@ type counters struct {
 	servers                   usage
 	// rows counts the updates of the application's rows.
 	rows int64
+}
+
+// since returns the CPU time per operation since an earlier reading.
+func (c counters) since(before counters, ops float64) cpuCost {
+	per := func(from, to time.Duration) float64 { return float64((to - from).Microseconds()) / ops }
+	return cpuCost{
+		Callers: per(before.callers, c.callers), Server: per(before.servers.CPU, c.servers.CPU),
+		Broker: per(before.broker, c.broker), Database: per(before.database, c.database),
+	}
 }
 
 func (d *deployment) readCounters(ctx context.Context) (c counters, err error) {

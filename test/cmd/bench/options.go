@@ -61,10 +61,11 @@ const (
 	wlColocation = "colocation"
 	wlBytes      = "bytes"
 	wlFailover   = "failover"
+	wlCosts      = "costs"
 )
 
 func knownWorkloads() []string {
-	return []string{wlZones, wlTrades, wlHTTP, wlReads, wlTPCC, wlSale, wlOverload, wlColocation, wlBytes, wlFailover}
+	return []string{wlZones, wlTrades, wlHTTP, wlReads, wlTPCC, wlSale, wlOverload, wlColocation, wlBytes, wlFailover, wlCosts}
 }
 
 const (
@@ -87,7 +88,7 @@ func parseOptions(args []string) (options, error) {
 	f.StringVar(&workloads, "workloads", strings.Join(knownWorkloads(), ","), "comma-separated workloads to run")
 	f.StringVar(&o.Broker, "broker", brokerKafka, "the broker to use: kafka (Apache Kafka) or embedded (the development broker)")
 	f.DurationVar(&o.Duration, "duration", 0,
-		"duration of a round of trades; most other measurements take a half to a tenth of it (default 30s, or 2s with -quick)")
+		"duration of a round of trades; TPC-C takes four times as long, and most others a half to a tenth (default 30s, or 2s with -quick)")
 	f.DurationVar(&o.Warm, "warm", 0, "how long to run the workload before each measurement starts (default 1s, or 0.5s with -quick)")
 	f.DurationVar(&o.BrokerWarm, "broker-warm", 0,
 		"how long to put load on Apache Kafka before the first measurement, to warm up its JVM (default 1m, or 8s with -quick)")

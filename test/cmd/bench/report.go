@@ -40,11 +40,12 @@ func (r *result) tables() string {
 		figures = append(figures, []string{f.Name, spread(f.Rounds)})
 	}
 	return conditions +
-		table(r.rateRows(), "per second", sysPlatform, sysPlain, "ratio", sysBatched, "ratio") +
+		table(r.rateRows(), "per second", sysPlatform, sysPlain, "ratio", sysBatched, "ratio", sysTarantool, "ratio") +
 		table(r.latencyRows(), "median / 99th percentile, ms", sysPlatform, sysPlain) +
 		table(r.costRows(), "workload", "system", "median, ms", "99th percentile, ms", "CPU µs: server", "broker", "PostgreSQL", "all") +
 		table(r.readRows(), "reads", sysPlatform, sysPlain, "ratio") +
 		table(r.saleRows(), "sale", "seconds until answered", "unanswered, worst round") +
+		table(r.featureRows(), "operation", "size", "CPU µs: callers", "node", "all servers", "bytes: log", "WAL", "received") +
 		table(figures, "measurement", "median (range)")
 }
 
@@ -62,7 +63,7 @@ func table(rows [][]string, header ...string) string {
 }
 
 // systems returns the systems that are compared.
-func systems() []string { return []string{sysPlatform, sysPlain, sysBatched} }
+func systems() []string { return []string{sysPlatform, sysPlain, sysBatched, sysTarantool} }
 
 // compared returns the workloads whose rates are compared, if the run has measured them.
 func (r *result) compared() []string {
@@ -89,7 +90,7 @@ func (r *result) rateRows() (rows [][]string) {
 	for _, w := range r.compared() {
 		ours := r.rates(sysPlatform, w)
 		row := []string{w, number(median(ours))}
-		for _, baseline := range []string{sysPlain, sysBatched} {
+		for _, baseline := range systems()[1:] {
 			theirs := r.rates(baseline, w)
 			if len(theirs) != len(ours) { // the baseline does not run this workload, or a round has failed
 				row = append(row, "", "")
@@ -156,7 +157,7 @@ func (r *result) latencyRows() (rows [][]string) {
 func (r *result) costRows() (rows [][]string) {
 	for _, w := range []string{
 		zonesOrdinaryLoad, zonesSteadyTrades(100), zonesSteadyTrades(1000), zonesUniformTrades, zonesHotTrades,
-		ordinaryLoad, uniformTrades, singleReads, loneSeatMaps, crowdedSeatMaps, mixedReads,
+		ordinaryLoad, uniformTrades, hotTrades, singleReads, loneSeatMaps, crowdedSeatMaps, mixedReads,
 	} {
 		label := w
 		for _, system := range systems() {
@@ -175,6 +176,28 @@ func (r *result) costRows() (rows [][]string) {
 				row = append(row, number(median(r.rounds(system, w, value))))
 			}
 			rows, label = append(rows, row), ""
+		}
+	}
+	return rows
+}
+
+// featureRows shows the "costs" workload, with the sizes of an operation next to each other.
+func (r *result) featureRows() (rows [][]string) {
+	shown := map[string]bool{}
+	for _, first := range r.Costs {
+		if shown[first.Operation] {
+			continue
+		}
+		shown[first.Operation] = true
+		label := first.Operation
+		for _, c := range r.Costs {
+			if c.Operation == first.Operation {
+				rows = append(rows, []string{
+					label, withCommas(c.Size), number(c.CPU.Callers), number(c.CPU.Server), number(c.CPU.servers()),
+					number(c.LogBytes), number(c.WALBytes), number(c.ReceivedBytes),
+				})
+				label = ""
+			}
 		}
 	}
 	return rows
@@ -200,15 +223,16 @@ func (r *result) saleRows() (rows [][]string) {
 
 // chart draws a bar for each system and workload, all to the same scale.
 func (r *result) chart() []byte {
-	const margin, top, barLeft, barWidth, bar, group = 22, 88, 270, 400, 16, 66
+	const margin, top, barLeft, barWidth, bar, group = 22, 88, 270, 400, 16, 84
 	workloads := r.compared()
 	height := top + group*len(workloads) + 48
 	s := newSVG(760, height)
 	s.text(margin, 38, 23, colorBright, bold, "Transactions per second")
-	colors := []string{colorGreen, colorBlue, colorAmber}
+	colors := []string{colorGreen, colorBlue, colorAmber, colorDim}
 	s.text(margin, 68, 17, colors[0], "", "■ Rocketcycle")
 	s.text(170, 68, 17, colors[1], "", "■ PostgreSQL")
-	s.text(320, 68, 17, colors[2], "", "■ PostgreSQL with handwritten group commit")
+	s.text(320, 68, 17, colors[2], "", "■ with handwritten group commit")
+	s.text(630, 68, 17, colors[3], "", "■ Tarantool")
 	highest := 0.0
 	for _, w := range workloads {
 		for _, system := range systems() {
@@ -230,7 +254,7 @@ func (r *result) chart() []byte {
 		"Trades among %s rows, counted until the database has them. Callers and servers share %d cores.",
 		number(float64(r.Options.Rows)), r.CPUs))
 	s.text(margin, float64(height-16), 14, colorDim, "",
-		"Between zones, both sides wait for their replicas. PostgreSQL also syncs its disk; Kafka does not.")
+		"Between zones, both sides wait for their replicas. PostgreSQL also syncs its disk; Kafka and Tarantool do not.")
 	return s.finish()
 }
 

@@ -9,7 +9,7 @@ import (
 
 func TestReportComparesStoredRatesWithinRounds(t *testing.T) {
 	r := &result{Figures: []figure{{"wait", []float64{4, 9, 1, 2}}}}
-	for _, round := range [][3]float64{{6000, 3000, 12_000}, {9000, 3000, 9000}, {12_345, 12_345, 49_380}} {
+	for _, round := range [][4]float64{{6000, 3000, 12_000, 24_000}, {9000, 3000, 9000, 18_000}, {12_345, 12_345, 49_380, 12_345}} {
 		for i, system := range systems() {
 			r.Cells = append(r.Cells, cell{System: system, Workload: hotTrades, StoredRate: round[i], measured: measured{Rate: 1e6}})
 		}
@@ -27,6 +27,10 @@ func TestReportComparesStoredRatesWithinRounds(t *testing.T) {
 	} {
 		r.Cells = append(r.Cells, cell{System: c.system, Workload: c.workload, measured: measured{Rate: c.rate}})
 	}
+	r.Costs = []costCell{
+		{Operation: "a saga", Size: 100, CPU: cpuCost{Server: 18, Broker: 2}, LogBytes: 300}, {Operation: "a load"},
+		{Operation: "a saga", Size: 1000, CPU: cpuCost{Server: 27}},
+	}
 	file, err := r.write(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
@@ -36,7 +40,8 @@ func TestReportComparesStoredRatesWithinRounds(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, want := range []string{
-		"| Trades, hot keys | 9,000 | 3,000 | 2.0 (1.0 to 3.0) | 12,000 | 0.50 (0.25 to 1.0) |",
+		"| Trades, hot keys | 9,000 | 3,000 | 2.0 (1.0 to 3.0) | 12,000 | 0.50 (0.25 to 1.0) | 18,000 | 0.50 (0.25 to 1.0) |",
+		"| a saga | 100 | 0 | 18 | 20 | 300 | 0 | 0 |\n|  | 1,000 | 0 | 27 | 27 | 0 | 0 | 0 |\n| a load |",
 		"| TPC-C new orders | 413 |  |  |  |  |",
 		"| just restarted | 1.5 (1.5 to 1.5) | 95 |", // one round that collapses must not hide behind the others
 		"| the same, divided by the rate beside readers of a static file | 0.75 | 0.25 | 3.0 |",

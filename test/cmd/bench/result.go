@@ -26,6 +26,7 @@ type result struct {
 	Load    [2]float64  `json:"load_average"`
 	Cells   []cell      `json:"cells,omitempty"`
 	Bursts  []burstCell `json:"bursts,omitempty"`
+	Costs   []costCell  `json:"costs,omitempty"`
 	Figures []figure    `json:"figures,omitempty"`
 }
 
@@ -57,7 +58,8 @@ const (
 	// sysPlain is PostgreSQL alone, with a transaction for each request.
 	sysPlain = "PostgreSQL"
 	// sysBatched is PostgreSQL alone, with group commit in the application.
-	sysBatched = "group commit"
+	sysBatched   = "group commit"
+	sysTarantool = "Tarantool"
 )
 
 // cell is one round of one workload on one system.

@@ -148,7 +148,7 @@ func (r *runner) database(ctx context.Context, name string) (string, error) {
 func (r *runner) runWorkloads(ctx context.Context) (failed error) {
 	workloads := map[string]func(context.Context) error{
 		wlZones: r.zones, wlTrades: r.trades, wlHTTP: r.ordinary, wlReads: r.reads, wlTPCC: r.tpcc, wlSale: r.sale,
-		wlOverload: r.overload, wlColocation: r.colocation, wlBytes: r.bytes, wlFailover: r.failover,
+		wlOverload: r.overload, wlColocation: r.colocation, wlBytes: r.bytes, wlFailover: r.failover, wlCosts: r.costs,
 	}
 	if err := r.warmBrokerWithTrades(ctx); err != nil {
 		return err

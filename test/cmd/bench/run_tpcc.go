@@ -94,7 +94,8 @@ func (r *runner) tpcc(ctx context.Context) (err error) {
 		return err
 	}
 	settle := func() error { return errors.Join(execute(ctx, theirs, "VACUUM ANALYZE"), d.settle(ctx)) }
-	duration := max(r.o.Duration/3, 2*time.Second)
+	// A round must outlast the filling of the cache, after which the collector has more to do.
+	duration := choose(r.o.Quick, r.o.Duration, 4*r.o.Duration)
 	for range r.o.Rounds {
 		if err := settle(); err != nil {
 			return err

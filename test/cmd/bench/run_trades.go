@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"time"
@@ -93,27 +94,34 @@ const (
 	unlistedTrades = "Trades, no index on gold"
 )
 
-// comparison is a workload whose rate is compared between the platform and both baselines.
+// comparison is a workload whose rate is compared between the platform and the baselines.
 type comparison struct {
 	name     string
-	call     call
+	pick     picker
 	inFlight int
 	duration time.Duration
 	// unlisted drops the index of the list by gold, which leaves no index on a column that a trade changes.
 	unlisted bool
 }
 
-// trades is the main comparison: trades in the rpg against the handwritten service, with and without group commit.
+// trades is the main comparison: trades in the rpg against the handwritten service, with and without group commit, and
+// against Tarantool.
 func (r *runner) trades(ctx context.Context) error {
-	o, uniform := r.o, trade(pair, r.o.Rows)
+	o := r.o
+	peer, err := r.startTarantool(ctx, o.Rows)
+	if err != nil {
+		return err
+	}
+	defer peer.close()
 	return r.withService(ctx, wlTrades, o.Rows, func(ours, theirs *deployment) error {
+		// Hot keys follow uniform ones, because in a running system they share the memory with rows that are rarely used.
 		for _, c := range []comparison{
-			{name: hotTrades, call: trade(bothSidesZipf, o.Rows), inFlight: scaleInFlight, duration: o.Duration},
-			{name: uniformTrades, call: uniform, inFlight: scaleInFlight, duration: o.Duration},
-			{name: singleTrades, call: uniform, inFlight: 1, duration: o.brief()},
-			{name: unlistedTrades, call: uniform, inFlight: scaleInFlight, duration: o.Duration, unlisted: true},
+			{name: uniformTrades, pick: pair, inFlight: scaleInFlight, duration: o.Duration},
+			{name: hotTrades, pick: bothSidesZipf, inFlight: scaleInFlight, duration: o.Duration},
+			{name: singleTrades, pick: pair, inFlight: 1, duration: o.brief()},
+			{name: unlistedTrades, pick: pair, inFlight: scaleInFlight, duration: o.Duration, unlisted: true},
 		} {
-			if err := r.compare(ctx, c, ours, theirs); err != nil {
+			if err := r.compare(ctx, c, ours, theirs, peer); err != nil {
 				return fmt.Errorf("%s: %w", c.name, err)
 			}
 		}
@@ -121,8 +129,10 @@ func (r *runner) trades(ctx context.Context) error {
 	})
 }
 
-// compare measures a workload on the three systems in turn, so that a change in the machine's speed affects them alike.
-func (r *runner) compare(ctx context.Context, c comparison, ours, theirs *deployment) error {
+// compare measures a workload on the systems in turn, so that a change in the machine's speed affects them alike. peer
+// may be nil.
+func (r *runner) compare(ctx context.Context, c comparison, ours, theirs *deployment, peer *tarantoolPeer) error {
+	call := trade(c.pick, r.o.Rows)
 	if err := matchIndexes(ctx, ours, theirs, c.unlisted); err != nil {
 		return err
 	}
@@ -132,17 +142,22 @@ func (r *runner) compare(ctx context.Context, c comparison, ours, theirs *deploy
 	}
 	var rowRates, rowLimits []float64
 	for range r.o.Rounds {
-		got, err := ours.closedLoop(ctx, c.name, c.inFlight, c.duration, c.call)
+		got, err := ours.closedLoop(ctx, c.name, c.inFlight, c.duration, call)
 		if err != nil {
 			return err
 		}
 		rowRates = append(rowRates, got.RowsPer*got.StoredRate)
 		rowLimits = append(rowLimits, got.RowsPer/max(got.CPU.Database, 1)*1e6)
+		if peer != nil && !c.unlisted { // it keeps its index on gold
+			if err := errors.Join(peer.round(ctx, c), ours.settle(ctx)); err != nil {
+				return err
+			}
+		}
 		for _, committers := range []int{0, batches} {
 			if err := theirs.restartService(committers, max(committers, connections)); err != nil {
 				return err
 			}
-			if _, err := theirs.closedLoop(ctx, c.name, c.inFlight, c.duration, c.call); err != nil {
+			if _, err := theirs.closedLoop(ctx, c.name, c.inFlight, c.duration, call); err != nil {
 				return err
 			}
 		}
@@ -189,7 +204,7 @@ func (d *deployment) tuneService(ctx context.Context, c comparison) (committers,
 		if err := d.restartService(committers, connections); err != nil {
 			return 0, err
 		}
-		m, err := load(ctx, c.inFlight, d.o.Seed, d.o.Warm, d.o.brief()/2, nil, d.operation(c.call))
+		m, err := load(ctx, c.inFlight, d.o.Seed, d.o.Warm, d.o.brief()/2, nil, d.operation(trade(c.pick, d.o.Rows)))
 		return m.Rate, err
 	}
 	committers, err = d.tune(c.name, "concurrent batches", d.batchCounts(), func(n int) (float64, error) { return rate(n, n) })

@@ -36,14 +36,15 @@ func zonesSteadyTrades(rate int) string {
 
 // zones measures the deployment that we recommend, against baselines that also survive the loss of a zone.
 //
-//	callers ─ server ═ Kafka's leader       ═ two followers
+//	callers ─ server ─ the journal's leader ═ two followers
 //	                 ═ PostgreSQL's primary ═ a synchronous standby
 //
 // Each ═ crosses between zones. On both sides, a commit waits until the replicas have it in memory; PostgreSQL's primary
 // also syncs its disk. The platform has a standby process too, to which no caller connects.
 //
-// Operators can keep a service in the zone of its primary, which saves it a round trip for each statement, whereas Kafka
-// chooses its leaders itself. The baselines get that advantage when rates are compared. The ordinary load shows both places.
+// The platform knows its zone, and commits to the broker there. Operators can likewise keep a service in the zone of its
+// primary, which saves it a round trip for each statement.
+// The baselines get that advantage when rates are compared. The ordinary load shows both places.
 func (r *runner) zones(ctx context.Context) error {
 	if r.o.Broker != brokerKafka {
 		logf("skipped, because it needs a cluster of Apache Kafka")
@@ -96,7 +97,7 @@ func (r *runner) withZones(ctx context.Context, f func(*runner) error) (err erro
 		return err
 	}
 
-	cluster := apachekafka.Config{Brokers: 3, Properties: apachekafka.RecommendedTiming(), Advertise: network.reach}
+	cluster := apachekafka.Config{Brokers: 3, Properties: apachekafka.RecommendedTiming(), Zones: true, Advertise: network.reach}
 	z.at, err = startKafka(ctx, cluster, z.dir, z.logger)
 	if err != nil {
 		return err
@@ -144,10 +145,10 @@ func (r *runner) tradesInZones(ctx context.Context) error {
 			return err
 		}
 		for _, c := range []comparison{
-			{name: zonesHotTrades, call: trade(bothSidesZipf, o.Rows), inFlight: scaleInFlight, duration: o.Duration},
-			{name: zonesUniformTrades, call: uniform, inFlight: scaleInFlight, duration: o.Duration},
+			{name: zonesUniformTrades, pick: pair, inFlight: scaleInFlight, duration: o.Duration},
+			{name: zonesHotTrades, pick: bothSidesZipf, inFlight: scaleInFlight, duration: o.Duration},
 		} {
-			if err := r.compare(ctx, c, ours, theirs); err != nil {
+			if err := r.compare(ctx, c, ours, theirs, nil); err != nil {
 				return fmt.Errorf("%s: %w", c.name, err)
 			}
 		}

@@ -104,3 +104,10 @@ func loadAverage() float64 {
 	load, _ := strconv.ParseFloat(first, 64)
 	return load
 }
+
+// bytesRead returns the number of bytes that this process has read from files and sockets, or 0 if it is unknown.
+func bytesRead() (n int64) {
+	raw, _ := os.ReadFile("/proc/self/io")
+	_, _ = fmt.Sscanf(string(raw), "rchar: %d", &n)
+	return n
+}

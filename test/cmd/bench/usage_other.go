@@ -24,3 +24,5 @@ func cpuOf(int) time.Duration { return 0 }
 func cpuOfFamily(int) time.Duration { return 0 }
 
 func loadAverage() float64 { return 0 }
+
+func bytesRead() int64 { return 0 }
