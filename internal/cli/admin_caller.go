@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"mime"
 	"sync"
 	"time"
 
@@ -64,7 +65,7 @@ func (f *platformFlags) atEdge(cmd *cobra.Command, app node.Application, do func
 	return edgecmd.Ask(cmd, edgeConfig(app), func(ctx context.Context, conn grpc.ClientConnInterface, asked edgecmd.Asked) error {
 		f.json = asked.JSON
 		if f.reveal {
-			ctx = metadata.AppendToOutgoingContext(ctx, dispatch.RevealKey, revealReason)
+			ctx = metadata.AppendToOutgoingContext(ctx, dispatch.RevealKey, mime.BEncoding.Encode("utf-8", revealReason))
 		}
 		return do(ctx, func(
 			ctx context.Context, m protoreflect.MethodDescriptor, in proto.Message, began func(),

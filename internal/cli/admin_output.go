@@ -135,8 +135,12 @@ func printStatus(w io.Writer, s *adminv1.PlatformStatus) {
 		p("oldest open transaction: %s, %s, %s old, on %s[%d] %q",
 			o.GetTxnId(), o.GetState(), age(o.GetSubmittedMs()), o.GetConcern(), o.GetPartition(), o.GetKey())
 	}
-	for _, text := range health.Texts(s.GetProblems()) {
-		p("%s", oneLine(text))
+	for _, problem := range s.GetProblems() {
+		indent := ""
+		if problem.GetCausedBy() != "" {
+			indent = "  likely effect: "
+		}
+		p("%s%s", indent, oneLine(health.Text(problem)))
 	}
 	if len(s.GetProblems()) == 0 {
 		p("no problems")
@@ -272,6 +276,13 @@ func printTrace(w io.Writer, t *adminv1.TransactionTrace) {
 	for i, s := range t.GetSteps() {
 		_, _ = terminal.Fprintf(w, "\n")
 		printStep(line, fmt.Sprintf("step %d", i+1), "  ", s)
+	}
+	for _, s := range t.GetOtherChanges() {
+		_, _ = terminal.Fprintf(w, "\n")
+		printStep(line, cmp.Or(s.GetOutcome(), "change"), "  ", &adminv1.TracedStep{
+			Access: s.GetConcern() + " " + s.GetKey(), Before: s.GetBefore(), After: s.GetAfter(), Changed: true,
+			BeforeUnknown: s.GetBeforeUnknown(), BeforeVersion: s.GetBeforeVersion(), AfterVersion: s.GetAfterVersion(),
+		})
 	}
 	if len(t.GetRecords()) > 0 {
 		_, _ = terminal.Fprintf(w, "\n")

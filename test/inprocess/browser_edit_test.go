@@ -54,7 +54,7 @@ func TestBrowserAdminEditsInstances(t *testing.T) {
 	if err := w.fund("brock", 5); err != nil {
 		t.Fatal(err)
 	}
-	p.submit("ticket 1", "has changed since it was shown")
+	p.submit("ticket 1", "the instance has changed")
 	p.inspect("instance-edit-refused")
 	p.button("dialog", "Back")
 	p.shows("1005")

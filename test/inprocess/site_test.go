@@ -81,7 +81,7 @@ func newSite(t *testing.T, authenticated bool, more ...node.Concern) *site {
 			rpgv1.NewPlayer(logic.Player{}),
 			rpgv1.NewCharacter(breakable{broken: &w.broken}),
 		},
-		Functions: []txn.Function{payWages},
+		Functions: []txn.Function{payWages, buySoldOut},
 		Services:  append(rpgedge.Services(), node.Service{Register: func(_ grpc.ServiceRegistrar, r txn.Runner) { w.runner = r }}),
 	}
 	app.Concerns = append(app.Concerns, more...)

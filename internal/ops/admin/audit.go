@@ -76,11 +76,19 @@ func (a *AuditLog) ListAudit(ctx context.Context, in *adminv1.ListAuditRequest) 
 	if err != nil {
 		return nil, err
 	}
-	all := slices.DeleteFunc(auditEntries(state), func(e *adminv1.AuditEntry) bool { return e.GetTimeMs() < in.GetSinceMs() })
+	all := slices.DeleteFunc(auditEntries(state), func(e *adminv1.AuditEntry) bool {
+		return e.GetTimeMs() < in.GetSinceMs() || !hasWords(e, in.GetSearch())
+	})
 	slices.SortStableFunc(all, func(a, b *adminv1.AuditEntry) int { return int(b.GetTimeMs() - a.GetTimeMs()) })
 	out := &adminv1.ListAuditResponse{}
 	out.Entries, out.NextPageToken, err = page(all, in.GetPageSize(), in.GetPageToken())
 	return out, err
+}
+
+// hasWords reports whether an entry contains all words of a text, in any case.
+func hasWords(e *adminv1.AuditEntry, words string) bool {
+	text := strings.ToLower(strings.Join([]string{e.GetId(), e.GetAuthor(), e.GetAction(), e.GetSubject(), e.GetReason(), e.GetOutcome()}, " "))
+	return !slices.ContainsFunc(strings.Fields(strings.ToLower(words)), func(word string) bool { return !strings.Contains(text, word) })
 }
 
 // auditEntries returns an audit log entry for each operator action, each published platform version, and

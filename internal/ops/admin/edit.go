@@ -36,7 +36,7 @@ func (s *editAPI) CreateInstance(ctx context.Context, in *adminv1.CreateInstance
 	}
 	instance, key, err := model.Decode(values)
 	if err != nil {
-		return nil, invalid("values", "%v", err)
+		return nil, s.refuse(ctx, txn.CommandCreate, model.Concern, in.GetReason(), invalid("values", "%v", err))
 	}
 	runner, disconnect, err := s.Connect(ctx)
 	if err != nil {
@@ -62,11 +62,11 @@ func (s *editAPI) UpdateInstance(ctx context.Context, in *adminv1.UpdateInstance
 	read := model.Step(in.GetKey(), txn.CommandRead, nil).Require(shown)
 	stored, err := txn.Do(ctx, runner, read)
 	if err != nil {
-		return nil, explainConflict(read.Step, err)
+		return nil, s.refuse(ctx, txn.CommandUpdate, subjectOf(read.Step), in.GetReason(), explainConflict(read.Step, err))
 	}
-	after, fields, err := model.patch(stored, in.GetValues().AsMap(), in.GetOverwriteSensitive())
+	after, fields, err := model.patch(stored, in.GetValues().AsMap(), in.GetReplace(), in.GetOverwriteSensitive())
 	if err != nil {
-		return nil, err
+		return nil, s.refuse(ctx, txn.CommandUpdate, subjectOf(read.Step), in.GetReason(), err)
 	}
 	update := model.Step(in.GetKey(), txn.CommandUpdate, rkcyimpl.UpdatePayload(after, fields...)).Require(shown)
 	return s.run(ctx, runner, update.Step, fields, in.GetReason())
@@ -104,11 +104,22 @@ func (s *editAPI) model(in editRequest) (*Model, error) {
 	return s.Types.Model(in.GetConcern())
 }
 
+func subjectOf(step txn.Step) string { return fmt.Sprintf("%s %q", step.Concern, step.Key) }
+
+// refuse records an edit that ends before its transaction, and returns its error.
+func (s *editAPI) refuse(ctx context.Context, command, subject, reason string, refusal error) error {
+	// Nothing was done, so the refusal matters more than a failure to record it.
+	_, _ = s.audit.Run(ctx, reason, command+" instance", subject, func() (string, error) {
+		return "failed: " + errcode.Name(txn.CodeOf(refusal)), nil
+	})
+	return refusal
+}
+
 // run runs the step of an edit, and records it in the audit log with the names of the fields that it sets.
 func (s *editAPI) run(
 	ctx context.Context, runner txn.Runner, step txn.Step, fields []string, reason string,
 ) (*adminv1.EditedInstance, error) {
-	subject := fmt.Sprintf("%s %q", step.Concern, step.Key)
+	subject := subjectOf(step)
 	if len(fields) > 0 {
 		subject += ": " + strings.Join(fields, ", ")
 	}

@@ -2,13 +2,8 @@ package admin
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
-	"maps"
-	"slices"
 
-	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
@@ -16,7 +11,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/logreader"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -43,16 +37,10 @@ func (s *instanceAPI) ListInstances(ctx context.Context, in *adminv1.ListInstanc
 		ctx = access.WithReveal(ctx)
 	}
 	var instances []*adminv1.ListedInstance
-	zeros := s.Types.zeroValues(in.GetConcern())
 	out, err := s.List(ctx, in, func(key string, i *rkcyv1.Instance) {
 		value := s.Types.For(ctx).Value(in.GetConcern(), i)
 		if m, ok := value.(map[string]any); ok && m["value"] != nil { // omit the version
 			value = m["value"]
-		}
-		if fields, ok := value.(map[string]any); ok && fields["undecodable"] == nil {
-			all := maps.Clone(zeros)
-			maps.Copy(all, fields)
-			value = all
 		}
 		instances = append(instances, &adminv1.ListedInstance{Key: key, Version: i.GetVersion(), Instance: Tree(value)})
 	})
@@ -90,15 +78,6 @@ func isNumeric(f protoreflect.FieldDescriptor) bool {
 	default:
 		return true
 	}
-}
-
-// zeroValues returns the fields of an empty instance. Without them, a table would show nothing for false, 0 or the
-// first value of an enum.
-func (t Types) zeroValues(concern string) map[string]any {
-	zeros := map[string]any{}
-	raw, _ := protojson.MarshalOptions{UseProtoNames: true, EmitDefaultValues: true, AllowPartial: true}.Marshal(t.instance(concern))
-	_ = json.Unmarshal(raw, &zeros) // an empty message always converts
-	return zeros
 }
 
 // ShowInstance implements adminv1.PlatformServiceServer.
@@ -155,7 +134,8 @@ func (s *instanceAPI) ShowInstance(ctx context.Context, in *adminv1.ShowInstance
 	out.Committed, out.Version = Tree(value), committed.GetVersion()
 	for i, d := range out.GetDatabases() {
 		if d.GetError() == "" && !s.Matches(concern, key, committed, rows[i]) {
-			d.Differs = differences(value, s.Types.For(ctx).Value(concern, rows[i]))
+			row := s.Types.For(ctx).Value(concern, rows[i])
+			d.Differs, d.ChangedMasks = differences(value, row), changedMasks(value, row)
 		}
 	}
 	waiting, err := s.transactions.withCalls(ctx, &adminv1.ListTransactionsRequest{Concern: concern, Key: key}, DefaultPage, false)
@@ -177,74 +157,4 @@ func (s *instanceAPI) ShowInstance(ctx context.Context, in *adminv1.ShowInstance
 		return nil, txn.Errorf(errcode.NotFound, "%s %q does not exist", concern, key)
 	}
 	return out, nil
-}
-
-// differences describes how the database row b differs from the committed state a.
-func differences(a, b any) []string {
-	switch {
-	case a == nil && b == nil:
-		return []string{}
-	case b == nil:
-		return []string{"the database has no row"}
-	case a == nil:
-		return []string{"the database has a row, but the instance does not exist"}
-	}
-	return diffTrees(a, b, func(path, a, b string) string { return fmt.Sprintf("%s: %s committed, %s in the database", path, a, b) })
-}
-
-// Changes describes the differences between two states of an instance, given as results of
-// Types.Value.
-func Changes(before, after any) []string {
-	return diffTrees(before, after, func(path, a, b string) string { return fmt.Sprintf("%s: %s instead of %s", path, b, a) })
-}
-
-// diffTrees calls describe for each path at which two JSON trees differ, and returns the results.
-func diffTrees(a, b any, describe func(path, a, b string) string) []string {
-	out := []string{}
-	var compare func(path string, a, b any)
-	compare = func(path string, a, b any) {
-		x, okX := a.(map[string]any)
-		y, okY := b.(map[string]any)
-		if !okX || !okY {
-			// All masked values have the same JSON text, so masksDiffer must compare them
-			// separately.
-			if s, t := canonical(a), canonical(b); s != t || masksDiffer(a, b) {
-				out = append(out, describe(path, s, t))
-			}
-			return
-		}
-		names := map[string]bool{}
-		for n := range x {
-			names[n] = true
-		}
-		for n := range y {
-			names[n] = true
-		}
-		for _, n := range slices.Sorted(maps.Keys(names)) {
-			at := n
-			if path != "" {
-				at = path + "." + n
-			}
-			compare(at, x[n], y[n])
-		}
-	}
-	compare("", a, b)
-	return out
-}
-
-func masksDiffer(a, b any) bool {
-	one, ok := a.(sensitive.Mask)
-	other, too := b.(sensitive.Mask)
-	return ok && too && one != other
-}
-
-func canonical(v any) string {
-	if v == nil {
-		return "nothing"
-	}
-	raw, err := json.Marshal(v)
-	if err != nil {
-		return err.Error()
-	}
-	return string(raw)
 }

@@ -116,7 +116,7 @@ func TestPatchKeepsSensitiveValues(t *testing.T) {
 		if err := json.Unmarshal([]byte(test.patch), &patch); err != nil {
 			t.Fatal(err)
 		}
-		changes, fields, err := model.patch(stored, patch, test.overwrite)
+		changes, fields, err := model.patch(stored, patch, nil, test.overwrite)
 		if err != nil {
 			if !strings.Contains(err.Error(), test.want) {
 				t.Errorf("%s: got %v, want %s", test.patch, err, test.want)

@@ -8,29 +8,33 @@ import (
 	"strings"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/jsonfield"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
 )
 
 // patch applies a JSON merge patch (RFC 7396) to a stored instance. It returns the names of the fields that change, and
-// a message that has only their new values.
+// a message that has only their new values. The fields in replace are not merged.
 //
 // The author of the patch has seen masks instead of sensitive values. A mask that comes back where it was shown keeps
 // the stored value, and the built-in update refuses any other. No sensitive value is lost unless overwrite is true.
-func (m *Model) patch(stored proto.Message, patch map[string]any, overwrite bool) (changes proto.Message, fields []string, _ error) {
+func (m *Model) patch(
+	stored proto.Message, patch map[string]any, replace []string, overwrite bool,
+) (changes proto.Message, fields []string, _ error) {
+	if err := markReplaced(patch, replace); err != nil {
+		return nil, nil, err
+	}
 	shown, err := sensitive.Masked(stored)
 	if err != nil {
 		return nil, nil, errNoJSON(err)
 	}
+	addZeros(shown, stored) // as Types.Value does
 	tree, err := sensitive.Revealed(stored)
 	if err != nil {
 		return nil, nil, errNoJSON(err)
 	}
-	tree, err = merge(m.message, tree, shown, patch)
+	tree, err = merge(shape{message: m.message}, tree, shown, patch)
 	if err != nil {
 		return nil, nil, invalid("values", "%v", err)
 	}
@@ -59,43 +63,6 @@ func (m *Model) patch(stored proto.Message, patch map[string]any, overwrite bool
 
 func errNoJSON(err error) error {
 	return txn.Errorf(errcode.FailedPrecondition, "the instance cannot be edited, because it has no JSON form in this program: %w", err)
-}
-
-// merge returns the result of applying patch to stored, which it may modify. shown is the masked form of stored. message
-// is their type, or nil if their members are not fields.
-func merge(message protoreflect.MessageDescriptor, stored, shown any, patch map[string]any) (any, error) {
-	out, ok := stored.(map[string]any)
-	if !ok {
-		out = map[string]any{}
-	}
-	seen, _ := shown.(map[string]any)
-	for _, name := range slices.Sorted(maps.Keys(patch)) {
-		value := patch[name]
-		var inner protoreflect.MessageDescriptor
-		if message != nil {
-			fd := jsonfield.Of(message, name)
-			if fd == nil {
-				return nil, errNoField(message, name)
-			}
-			name = fd.TextName()
-			inner = nestedMessage(fd)
-		}
-		object, isObject := value.(map[string]any)
-		switch {
-		case canonical(value) == canonical(seen[name]): // unchanged, whatever its masks stand for
-		case value == nil:
-			delete(out, name)
-		case isObject:
-			merged, err := merge(inner, out[name], seen[name], object)
-			if err != nil {
-				return nil, err
-			}
-			out[name] = merged
-		default:
-			out[name] = value
-		}
-	}
-	return out, nil
 }
 
 // changedFields returns those fields of the patch that differ between two states, and a message with their later values.

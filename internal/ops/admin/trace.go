@@ -69,6 +69,8 @@ type tracedChange struct {
 	// number is the sequence number of the change record.
 	number  uint64
 	attempt uint32
+	// attributed is true once a step of the trace shows the change.
+	attributed bool
 }
 
 // write is the last successful call that writes an instance within an isolated transaction, or within one step of a saga.
@@ -369,24 +371,8 @@ func (t *tracer) describeCalls(out *adminv1.TransactionTrace) {
 			t.compare(all[len(all)-1].call, changes[0])
 		}
 	}
-}
-
-// attribute adds the changes that a saga has made to one instance to the steps that made them. A step reports the
-// version that it has produced. Versions repeat if an instance is deleted and created again, so a change is attributed
-// only if its version identifies it.
-func (t *tracer) attribute(writes []write, changes []*tracedChange) {
-	writes = slices.CompactFunc(writes, func(a, b write) bool { return a.version == b.version }) // the later step changed nothing
-	steps, made := map[uint64]int{}, map[uint64][]*tracedChange{}
-	for _, w := range writes {
-		steps[w.version]++
-	}
-	for _, c := range changes {
-		made[c.after.GetVersion()] = append(made[c.after.GetVersion()], c)
-	}
-	for _, w := range writes {
-		if steps[w.version] == 1 && len(made[w.version]) == 1 {
-			t.compare(w.call, made[w.version][0])
-		}
+	if out.GetSaga() {
+		out.OtherChanges = t.otherChanges(writes, undoing || out.GetState() == logreader.StateAborted)
 	}
 }
 
@@ -424,6 +410,7 @@ func (t *tracer) step(s *rkcyv1.Step, last map[instance]write) *adminv1.TracedSt
 // between them.
 func (t *tracer) compare(s *adminv1.TracedStep, c *tracedChange) {
 	types := t.cfg.Types
+	c.attributed = true
 	s.Changed, s.BeforeVersion, s.AfterVersion, s.BeforeUnknown = true, c.before.GetVersion(), c.after.GetVersion(), c.unknown
 	var before, after any
 	if c.before.GetVersion() > 0 {
@@ -435,7 +422,7 @@ func (t *tracer) compare(s *adminv1.TracedStep, c *tracedChange) {
 	}
 	s.Before, s.After = Tree(before), Tree(after)
 	if before != nil && after != nil {
-		s.Changes = Changes(before, after)
+		s.Changes, s.ChangedMasks = Changes(before, after), changedMasks(before, after)
 	}
 }
 

@@ -155,6 +155,8 @@ type expander struct {
 	concern string
 	// step determines the type of a result. It is nil if that is unknown.
 	step *rkcyv1.Step
+	// zeros includes the fields of application messages that have their zero values.
+	zeros bool
 }
 
 // bytes decodes value into the given message, which is nil if the type is unknown. If decoding
@@ -211,6 +213,9 @@ func (x expander) appMessage(m proto.Message) any {
 	out, err := show(m)
 	if err != nil {
 		return map[string]any{"error": err.Error()}
+	}
+	if x.zeros {
+		addZeros(out, m)
 	}
 	return out
 }
@@ -368,12 +373,13 @@ func (t Types) Describe(s *rkcyv1.Step) (payload, result string) {
 	return canonical(t.Payload(s)), result
 }
 
-// Value returns an instance as a JSON tree, or nil if instance is nil.
+// Value returns an instance as a JSON tree, or nil if instance is nil. A field is missing only if it is unset, which
+// differs from zero.
 func (t Types) Value(concern string, instance *rkcyv1.Instance) any {
 	if instance == nil {
 		return nil
 	}
-	return expander{types: t, concern: concern}.message(instance.ProtoReflect())
+	return expander{types: t, concern: concern, zeros: true}.message(instance.ProtoReflect())
 }
 
 // Tree converts a JSON tree to a protobuf Value, and nil to nil. Integers beyond 2^53 become

@@ -74,7 +74,7 @@ func (j *judge) status() *adminv1.PlatformStatus {
 	j.checkOperations()
 	j.checkIndexes()
 	out.Problems = slices.Concat(j.problems, j.cfg.advise(p, out))
-	health.Sort(out.GetProblems())
+	out.Problems = health.Explain(out.GetProblems(), j.cfg.Primary)
 	return out
 }
 

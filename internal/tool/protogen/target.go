@@ -51,6 +51,7 @@ func targets() []target {
 		{"test/cmd/bench/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"test/access/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"test/openapiclient/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
+		{"test/inprocess/proto", []string{"go", "rkcy"}},
 		{"test/faults/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"test/internal/sale/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{golden, []string{"go", "go-grpc", "openapiv3", "rkcy"}},

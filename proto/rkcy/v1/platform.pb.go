@@ -1669,7 +1669,9 @@ type Problem struct {
 	// The affected partitions of the Concern or the source, if they are known.
 	Partitions []int32 `protobuf:"varint,3,rep,packed,name=partitions,proto3" json:"partitions,omitempty"`
 	// If a process has reported the problem, when it first noticed it, Unix time in ms.
-	SinceMs       int64 `protobuf:"varint,7,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	SinceMs int64 `protobuf:"varint,7,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	// In a status, the kind of the problem that probably explains this one. That problem is listed before its effects.
+	CausedBy      string `protobuf:"bytes,10,opt,name=caused_by,json=causedBy,proto3" json:"caused_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1765,6 +1767,13 @@ func (x *Problem) GetSinceMs() int64 {
 		return x.SinceMs
 	}
 	return 0
+}
+
+func (x *Problem) GetCausedBy() string {
+	if x != nil {
+		return x.CausedBy
+	}
+	return ""
 }
 
 // Acknowledgement confirms that a member has applied a version of the configuration.
@@ -2634,7 +2643,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\aindexes\x18\f \x03(\tR\aindexes\x12%\n" +
 	"\x0ebuilds_indexes\x18\r \x01(\bR\rbuildsIndexes\x12+\n" +
 	"\x11excluded_concerns\x18\x14 \x03(\tR\x10excludedConcerns\x12\x16\n" +
-	"\x06tunnel\x18\x0e \x01(\tR\x06tunnel\"\xf0\x01\n" +
+	"\x06tunnel\x18\x0e \x01(\tR\x06tunnel\"\x8d\x02\n" +
 	"\aProblem\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x1a\n" +
 	"\bseverity\x18\t \x01(\tR\bseverity\x12\x14\n" +
@@ -2646,7 +2655,9 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\n" +
 	"partitions\x18\x03 \x03(\x05R\n" +
 	"partitions\x12\x19\n" +
-	"\bsince_ms\x18\a \x01(\x03R\asinceMs\"[\n" +
+	"\bsince_ms\x18\a \x01(\x03R\asinceMs\x12\x1b\n" +
+	"\tcaused_by\x18\n" +
+	" \x01(\tR\bcausedBy\"[\n" +
 	"\x0fAcknowledgement\x12\x16\n" +
 	"\x06member\x18\x01 \x01(\tR\x06member\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x16\n" +

@@ -90,6 +90,9 @@ func (r *runner) costsAt(ctx context.Context, scale int) (err error) {
 	return err
 }
 
+// times returns how often to repeat an operation. A smoke test does less.
+func (s *costSite) times(n int) int { return choose(s.o.Quick, n/10, n) }
+
 // costCounts holds all that a costSite has used so far.
 type costCounts struct {
 	counters

@@ -40,7 +40,7 @@ func (s *costSite) buildIndex(ctx context.Context) error {
 
 // readInFunction reads the first half of the invoices twice.
 func (s *costSite) readInFunction(ctx context.Context) error {
-	const total = costInvoices / 2
+	total := s.times(costInvoices / 2)
 	size := 100 * s.scale
 	sum := func() error {
 		return all(ctx, total/size, 1, func(ctx context.Context, i int) error {
@@ -57,7 +57,7 @@ func (s *costSite) readInFunction(ctx context.Context) error {
 }
 
 func (s *costSite) runSagas(ctx context.Context) error {
-	const total = 20_000
+	total := s.times(20_000)
 	size := 100 * s.scale
 	return s.cost(ctx, "a saga: per step", size, total, func() error {
 		return all(ctx, total/size, 4, func(ctx context.Context, _ int) error {
@@ -69,7 +69,7 @@ func (s *costSite) runSagas(ctx context.Context) error {
 
 // readGenerated reads the second half of the invoices, and keys that do not exist.
 func (s *costSite) readGenerated(ctx context.Context) (err error) {
-	const total = costInvoices / 2
+	total := s.times(costInvoices / 2)
 	invoice := func(ctx context.Context, i int) error {
 		_, err := s.client.ReadInvoice(ctx, &costsv1.Key{Id: strconv.Itoa(total + i)})
 		return err
@@ -101,7 +101,7 @@ func (s *costSite) readGenerated(ctx context.Context) (err error) {
 
 // changeLargeInstance changes each article once, so that the storage worker cannot combine the changes.
 func (s *costSite) changeLargeInstance(ctx context.Context) error {
-	const articles = 300
+	articles := s.times(300)
 	size, rnd := 20_000*s.scale, s.rnd(0)
 	random := make([]byte, size*3/4)
 	err := all(ctx, articles, 1, func(ctx context.Context, i int) error {
@@ -124,11 +124,12 @@ func (s *costSite) changeLargeInstance(ctx context.Context) error {
 
 // moveInIndex has one caller, because moves in one commit would share the upper pages of the index.
 func (s *costSite) moveInIndex(ctx context.Context) error {
-	const moves = 2000
+	moves := s.times(2000)
 	rnd := s.rnd(1)
 	return s.cost(ctx, "an entry moves in an index group", s.data.rows, moves, func() error {
 		return all(ctx, moves, 1, func(ctx context.Context, _ int) error {
-			_, err := s.client.SetScore(ctx, &costsv1.Score{Id: strconv.Itoa(rnd.IntN(s.data.rows)), Points: rnd.Int64N(10 * int64(s.data.rows))})
+			score := &costsv1.Score{Id: strconv.Itoa(rnd.IntN(s.data.rows)), Points: rnd.Int64N(10 * int64(s.data.rows))}
+			_, err := s.client.SetScore(ctx, score)
 			return err
 		})
 	})

@@ -17,15 +17,12 @@ import (
 	costsv1 "github.com/rocketcycle/rocketcycle/test/cmd/bench/proto/costs/v1"
 )
 
-// interfaceWrites is the number of writes that go through each interface.
-const interfaceWrites = 20_000
-
 // countWriter sends one caller's writes. It is given the key of a counter.
 type countWriter func(id string) error
 
 // writeThroughEachInterface sends the same small write through the Go client, and in each way that a browser has.
 func (s *costSite) writeThroughEachInterface(ctx context.Context) (err error) {
-	callers := 6 * s.scale
+	callers, measured := 6*s.scale, s.times(20_000)
 	web := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: callers}}
 	defer web.CloseIdleConnections()
 	for _, through := range []struct {
@@ -50,10 +47,8 @@ func (s *costSite) writeThroughEachInterface(ctx context.Context) (err error) {
 			}
 			return group.Wait()
 		}
-		err = errors.Join(err, run(costCounters), s.awaitDatabase(ctx), // a warm-up
-			s.cost(ctx, "callers write through "+through.name+": per write", callers, interfaceWrites, func() error {
-				return run(interfaceWrites)
-			}))
+		err = errors.Join(err, run(measured/10), s.awaitDatabase(ctx), // a warm-up
+			s.cost(ctx, "callers write through "+through.name+": per write", callers, measured, func() error { return run(measured) }))
 	}
 	return err
 }

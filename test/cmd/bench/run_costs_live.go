@@ -138,7 +138,7 @@ func (s *costSite) joinSharedQuery(ctx context.Context) error {
 
 // writeBesideLists changes scores that are in none of the lists, whose ranges are all negative.
 func (s *costSite) writeBesideLists(ctx context.Context) error {
-	const writes = 10_000
+	writes := s.times(10_000)
 	const operation = "a write beside unaffected live lists with ranges"
 	size, games := 100*s.scale, int64(0)
 	write := func() error {

@@ -3,6 +3,7 @@ package dispatch
 import (
 	"context"
 	"fmt"
+	"mime"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -58,13 +59,15 @@ func (v *visibility) withReveal(ctx context.Context, r *RequestCtx, in any) (con
 	if len(reasons) == 0 || !r.Target.appliesRules && r.Target.sensitiveCrud == rkcyv1.Crud_CRUD_UNSPECIFIED {
 		return ctx, nil
 	}
-	reason := strings.TrimSpace(strings.Join(reasons, ", "))
+	// A header has only ASCII, so other text comes in the encoded words of RFC 2047.
+	reason, err := new(mime.WordDecoder).DecodeHeader(strings.Join(reasons, ", "))
+	reason = strings.TrimSpace(strings.ToValidUTF8(reason, "\uFFFD"))
 	p, authenticated := auth.PrincipalFrom(ctx)
 	switch {
 	case authenticated && p.Role < auth.Admin:
 		return nil, txn.Errorf(errcode.PermissionDenied, "%s requires the role %s; %s has the role %s",
 			RevealKey, auth.Admin, p.ID(), p.Role)
-	case reason == "" || len(reason) > maxAuditText:
+	case err != nil || reason == "" || len(reason) > maxAuditText:
 		return nil, txn.Errorf(errcode.InvalidArgument, "%s must give a reason of at most %d bytes for the audit log",
 			RevealKey, maxAuditText)
 	case v.audit == nil:

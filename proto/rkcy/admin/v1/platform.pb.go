@@ -2709,7 +2709,10 @@ type TransactionTrace struct {
 	// The response of the function, if the transaction has committed.
 	Response *structpb.Value `protobuf:"bytes,21,opt,name=response,proto3" json:"response,omitempty"`
 	// For a saga, why the last try of its compensation or replay has failed.
-	Cause         string `protobuf:"bytes,22,opt,name=cause,proto3" json:"cause,omitempty"`
+	Cause string `protobuf:"bytes,22,opt,name=cause,proto3" json:"cause,omitempty"`
+	// For a saga, the changes that belong to none of its steps, in the order in which they were made. Each has only its
+	// instance and the fields that describe a change. Its outcome is "compensation" if it is known to be one.
+	OtherChanges  []*TracedStep `protobuf:"bytes,23,rep,name=other_changes,json=otherChanges,proto3" json:"other_changes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2898,6 +2901,13 @@ func (x *TransactionTrace) GetCause() string {
 	return ""
 }
 
+func (x *TransactionTrace) GetOtherChanges() []*TracedStep {
+	if x != nil {
+		return x.OtherChanges
+	}
+	return nil
+}
+
 // TracedStep is one step of a TransactionTrace.
 type TracedStep struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -2941,7 +2951,9 @@ type TracedStep struct {
 	// For the step of a saga, the calls that it has made, without their payloads and results.
 	Calls []*TracedStep `protobuf:"bytes,21,rep,name=calls,proto3" json:"calls,omitempty"`
 	// For the step of a saga, the command or function that undoes it; empty if it has none.
-	Compensation  string `protobuf:"bytes,22,opt,name=compensation,proto3" json:"compensation,omitempty"`
+	Compensation string `protobuf:"bytes,22,opt,name=compensation,proto3" json:"compensation,omitempty"`
+	// The paths of the masked values that differ between "before" and "after", such as "cards.0.number".
+	ChangedMasks  []string `protobuf:"bytes,23,rep,name=changed_masks,json=changedMasks,proto3" json:"changed_masks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3128,6 +3140,13 @@ func (x *TracedStep) GetCompensation() string {
 		return x.Compensation
 	}
 	return ""
+}
+
+func (x *TracedStep) GetChangedMasks() []string {
+	if x != nil {
+		return x.ChangedMasks
+	}
+	return nil
 }
 
 type BulkRequest struct {
@@ -4665,8 +4684,10 @@ type ListAuditRequest struct {
 	// Show only entries written after this time.
 	SinceMs int64 `protobuf:"varint,1,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
 	// Maximum number of results (default 100).
-	PageSize      int32  `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	PageSize  int32  `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	PageToken string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	// Show only entries that contain all of these words, in any case.
+	Search        string `protobuf:"bytes,4,opt,name=search,proto3" json:"search,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4718,6 +4739,13 @@ func (x *ListAuditRequest) GetPageSize() int32 {
 func (x *ListAuditRequest) GetPageToken() string {
 	if x != nil {
 		return x.PageToken
+	}
+	return ""
+}
+
+func (x *ListAuditRequest) GetSearch() string {
+	if x != nil {
+		return x.Search
 	}
 	return ""
 }
@@ -5406,7 +5434,9 @@ type DatabaseRow struct {
 	// Human-readable differences from the committed value.
 	Differs []string `protobuf:"bytes,4,rep,name=differs,proto3" json:"differs,omitempty"`
 	// Set if the query failed.
-	Error         string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	// The paths of the masked values that differ from the committed value.
+	ChangedMasks  []string `protobuf:"bytes,6,rep,name=changed_masks,json=changedMasks,proto3" json:"changed_masks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5474,6 +5504,13 @@ func (x *DatabaseRow) GetError() string {
 		return x.Error
 	}
 	return ""
+}
+
+func (x *DatabaseRow) GetChangedMasks() []string {
+	if x != nil {
+		return x.ChangedMasks
+	}
+	return nil
 }
 
 type CreateInstanceRequest struct {
@@ -5544,12 +5581,15 @@ type UpdateInstanceRequest struct {
 	Key     string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	// The version that was shown; the update is refused if the instance has another one.
 	Version uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	// The changes as a JSON merge patch: objects are merged, lists are replaced, and null clears a field.
+	// The changes as a JSON merge patch: objects are merged, lists are replaced, and null clears a field. Within a
+	// google.protobuf.Struct or Value, null is a value like any other.
 	Values *structpb.Struct `protobuf:"bytes,4,opt,name=values,proto3" json:"values,omitempty"`
 	// Allow the update to replace or remove the values of sensitive fields.
 	OverwriteSensitive bool `protobuf:"varint,5,opt,name=overwrite_sensitive,json=overwriteSensitive,proto3" json:"overwrite_sensitive,omitempty"`
 	// Reason to record in the audit log.
-	Reason        string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
+	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
+	// Fields, such as settings or address.lines, whose values are replaced instead of merged.
+	Replace       []string `protobuf:"bytes,7,rep,name=replace,proto3" json:"replace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5624,6 +5664,13 @@ func (x *UpdateInstanceRequest) GetReason() string {
 		return x.Reason
 	}
 	return ""
+}
+
+func (x *UpdateInstanceRequest) GetReplace() []string {
+	if x != nil {
+		return x.Replace
+	}
+	return nil
 }
 
 type DeleteInstanceRequest struct {
@@ -5917,7 +5964,9 @@ type InstanceChange struct {
 	// Human-readable differences from the previous version.
 	Changes []string `protobuf:"bytes,7,rep,name=changes,proto3" json:"changes,omitempty"`
 	// Generation of the Concern's topics.
-	Generation    uint32 `protobuf:"varint,8,opt,name=generation,proto3" json:"generation,omitempty"`
+	Generation uint32 `protobuf:"varint,8,opt,name=generation,proto3" json:"generation,omitempty"`
+	// The paths of the masked values that differ from the previous version.
+	ChangedMasks  []string `protobuf:"bytes,9,rep,name=changed_masks,json=changedMasks,proto3" json:"changed_masks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6006,6 +6055,13 @@ func (x *InstanceChange) GetGeneration() uint32 {
 		return x.Generation
 	}
 	return 0
+}
+
+func (x *InstanceChange) GetChangedMasks() []string {
+	if x != nil {
+		return x.ChangedMasks
+	}
+	return nil
 }
 
 type WatchRecordsRequest struct {
@@ -6484,7 +6540,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\bsince_ms\x18\x05 \x01(\x03R\asinceMs\x12\x14\n" +
 	"\x05count\x18\x06 \x01(\x05R\x05count\")\n" +
 	"\x17TraceTransactionRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"\xef\x05\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\xaf\x06\n" +
 	"\x10TransactionTrace\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\tR\x05txnId\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12!\n" +
@@ -6509,7 +6565,8 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\bfunction\x18\x13 \x01(\tR\bfunction\x120\n" +
 	"\apayload\x18\x14 \x01(\v2\x16.google.protobuf.ValueR\apayload\x122\n" +
 	"\bresponse\x18\x15 \x01(\v2\x16.google.protobuf.ValueR\bresponse\x12\x14\n" +
-	"\x05cause\x18\x16 \x01(\tR\x05cause\"\xeb\x05\n" +
+	"\x05cause\x18\x16 \x01(\tR\x05cause\x12>\n" +
+	"\rother_changes\x18\x17 \x03(\v2\x19.rkcy.admin.v1.TracedStepR\fotherChanges\"\x90\x06\n" +
 	"\n" +
 	"TracedStep\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x1c\n" +
@@ -6534,7 +6591,8 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\aoutcome\x18\x13 \x01(\tR\aoutcome\x12\x19\n" +
 	"\buntil_ms\x18\x14 \x01(\x03R\auntilMs\x12/\n" +
 	"\x05calls\x18\x15 \x03(\v2\x19.rkcy.admin.v1.TracedStepR\x05calls\x12\"\n" +
-	"\fcompensation\x18\x16 \x01(\tR\fcompensation\"\xa6\x01\n" +
+	"\fcompensation\x18\x16 \x01(\tR\fcompensation\x12#\n" +
+	"\rchanged_masks\x18\x17 \x03(\tR\fchangedMasks\"\xa6\x01\n" +
 	"\vBulkRequest\x12>\n" +
 	"\x06filter\x18\x01 \x01(\v2&.rkcy.admin.v1.ListTransactionsRequestR\x06filter\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12\x16\n" +
@@ -6650,12 +6708,13 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x0e\n" +
 	"\x02id\x18\x03 \x01(\tR\x02id\x12\x14\n" +
-	"\x05error\x18\x04 \x01(\tR\x05error\"i\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\"\x81\x01\n" +
 	"\x10ListAuditRequest\x12\x19\n" +
 	"\bsince_ms\x18\x01 \x01(\x03R\asinceMs\x12\x1b\n" +
 	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\x12\x1d\n" +
 	"\n" +
-	"page_token\x18\x03 \x01(\tR\tpageToken\"p\n" +
+	"page_token\x18\x03 \x01(\tR\tpageToken\x12\x16\n" +
+	"\x06search\x18\x04 \x01(\tR\x06search\"p\n" +
 	"\x11ListAuditResponse\x123\n" +
 	"\aentries\x18\x01 \x03(\v2\x19.rkcy.admin.v1.AuditEntryR\aentries\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xb1\x01\n" +
@@ -6708,24 +6767,26 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\aholders\x18\t \x03(\v2!.rkcy.admin.v1.WaitingTransactionR\aholders\x127\n" +
 	"\x05queue\x18\n" +
 	" \x03(\v2!.rkcy.admin.v1.WaitingTransactionR\x05queue\x128\n" +
-	"\tdatabases\x18\v \x03(\v2\x1a.rkcy.admin.v1.DatabaseRowR\tdatabases\"\x99\x01\n" +
+	"\tdatabases\x18\v \x03(\v2\x1a.rkcy.admin.v1.DatabaseRowR\tdatabases\"\xbe\x01\n" +
 	"\vDatabaseRow\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12(\n" +
 	"\x03row\x18\x02 \x01(\v2\x16.google.protobuf.ValueR\x03row\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\x04R\aversion\x12\x18\n" +
 	"\adiffers\x18\x04 \x03(\tR\adiffers\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\"\x7f\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\x12#\n" +
+	"\rchanged_masks\x18\x06 \x03(\tR\fchangedMasks\"\x7f\n" +
 	"\x15CreateInstanceRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x124\n" +
 	"\x06values\x18\x02 \x01(\v2\x17.google.protobuf.StructB\x03\x80\x01\x01R\x06values\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason\"\xdc\x01\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"\xf6\x01\n" +
 	"\x15UpdateInstanceRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\x04R\aversion\x124\n" +
 	"\x06values\x18\x04 \x01(\v2\x17.google.protobuf.StructB\x03\x80\x01\x01R\x06values\x12/\n" +
 	"\x13overwrite_sensitive\x18\x05 \x01(\bR\x12overwriteSensitive\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\"u\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x18\n" +
+	"\areplace\x18\a \x03(\tR\areplace\"u\n" +
 	"\x15DeleteInstanceRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +
@@ -6748,7 +6809,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12\x1e\n" +
 	"\n" +
 	"incomplete\x18\x03 \x01(\bR\n" +
-	"incomplete\"\xfa\x01\n" +
+	"incomplete\"\x9f\x02\n" +
 	"\x0eInstanceChange\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x03R\x06offset\x12\x17\n" +
 	"\atime_ms\x18\x02 \x01(\x03R\x06timeMs\x12\x15\n" +
@@ -6759,7 +6820,8 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\achanges\x18\a \x03(\tR\achanges\x12\x1e\n" +
 	"\n" +
 	"generation\x18\b \x01(\rR\n" +
-	"generation\"\xd9\x01\n" +
+	"generation\x12#\n" +
+	"\rchanged_masks\x18\t \x03(\tR\fchangedMasks\"\xd9\x01\n" +
 	"\x13WatchRecordsRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x15\n" +
@@ -6948,102 +7010,103 @@ var file_rkcy_admin_v1_platform_proto_depIdxs = []int32{
 	73, // 32: rkcy.admin.v1.TransactionTrace.records:type_name -> rkcy.admin.v1.WatchedRecord
 	81, // 33: rkcy.admin.v1.TransactionTrace.payload:type_name -> google.protobuf.Value
 	81, // 34: rkcy.admin.v1.TransactionTrace.response:type_name -> google.protobuf.Value
-	80, // 35: rkcy.admin.v1.TracedStep.error:type_name -> rkcy.v1.Error
-	81, // 36: rkcy.admin.v1.TracedStep.payload:type_name -> google.protobuf.Value
-	81, // 37: rkcy.admin.v1.TracedStep.result:type_name -> google.protobuf.Value
-	81, // 38: rkcy.admin.v1.TracedStep.before:type_name -> google.protobuf.Value
-	81, // 39: rkcy.admin.v1.TracedStep.after:type_name -> google.protobuf.Value
-	32, // 40: rkcy.admin.v1.TracedStep.calls:type_name -> rkcy.admin.v1.TracedStep
-	22, // 41: rkcy.admin.v1.BulkRequest.filter:type_name -> rkcy.admin.v1.ListTransactionsRequest
-	35, // 42: rkcy.admin.v1.BulkResponse.items:type_name -> rkcy.admin.v1.BulkItem
-	82, // 43: rkcy.admin.v1.BulkItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
-	80, // 44: rkcy.admin.v1.BulkItem.error:type_name -> rkcy.v1.Error
-	38, // 45: rkcy.admin.v1.ListDeadLettersResponse.dead_letters:type_name -> rkcy.admin.v1.DeadLetter
-	81, // 46: rkcy.admin.v1.DeadLetter.record:type_name -> google.protobuf.Value
-	42, // 47: rkcy.admin.v1.RedriveResponse.items:type_name -> rkcy.admin.v1.RedriveItem
-	82, // 48: rkcy.admin.v1.RedriveItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
-	46, // 49: rkcy.admin.v1.ListSchedulesResponse.schedules:type_name -> rkcy.admin.v1.ScheduleStatus
-	83, // 50: rkcy.admin.v1.ScheduleStatus.runs:type_name -> rkcy.v1.ScheduleRun
-	47, // 51: rkcy.admin.v1.PauseRequest.scope:type_name -> rkcy.admin.v1.Scope
-	50, // 52: rkcy.admin.v1.PauseResponse.pauses:type_name -> rkcy.admin.v1.PauseState
-	47, // 53: rkcy.admin.v1.PauseState.scope:type_name -> rkcy.admin.v1.Scope
-	53, // 54: rkcy.admin.v1.SkipResponse.failing:type_name -> rkcy.admin.v1.SkippableChange
-	56, // 55: rkcy.admin.v1.ListAuditResponse.entries:type_name -> rkcy.admin.v1.AuditEntry
-	61, // 56: rkcy.admin.v1.ListInstancesResponse.instances:type_name -> rkcy.admin.v1.ListedInstance
-	59, // 57: rkcy.admin.v1.ListInstancesResponse.table:type_name -> rkcy.admin.v1.InstanceTable
-	60, // 58: rkcy.admin.v1.InstanceTable.fields:type_name -> rkcy.admin.v1.InstanceField
-	81, // 59: rkcy.admin.v1.ListedInstance.instance:type_name -> google.protobuf.Value
-	81, // 60: rkcy.admin.v1.InstanceView.committed:type_name -> google.protobuf.Value
-	78, // 61: rkcy.admin.v1.InstanceView.holders:type_name -> rkcy.admin.v1.WaitingTransaction
-	78, // 62: rkcy.admin.v1.InstanceView.queue:type_name -> rkcy.admin.v1.WaitingTransaction
-	64, // 63: rkcy.admin.v1.InstanceView.databases:type_name -> rkcy.admin.v1.DatabaseRow
-	81, // 64: rkcy.admin.v1.DatabaseRow.row:type_name -> google.protobuf.Value
-	84, // 65: rkcy.admin.v1.CreateInstanceRequest.values:type_name -> google.protobuf.Struct
-	84, // 66: rkcy.admin.v1.UpdateInstanceRequest.values:type_name -> google.protobuf.Struct
-	71, // 67: rkcy.admin.v1.InstanceHistoryResponse.changes:type_name -> rkcy.admin.v1.InstanceChange
-	81, // 68: rkcy.admin.v1.InstanceChange.instance:type_name -> google.protobuf.Value
-	81, // 69: rkcy.admin.v1.WatchedRecord.record:type_name -> google.protobuf.Value
-	0,  // 70: rkcy.admin.v1.PlatformService.GetPlatform:input_type -> rkcy.admin.v1.GetPlatformRequest
-	1,  // 71: rkcy.admin.v1.PlatformService.ListVersions:input_type -> rkcy.admin.v1.ListVersionsRequest
-	4,  // 72: rkcy.admin.v1.PlatformService.UpdatePlatform:input_type -> rkcy.admin.v1.UpdatePlatformRequest
-	9,  // 73: rkcy.admin.v1.PlatformService.GetStatus:input_type -> rkcy.admin.v1.GetStatusRequest
-	22, // 74: rkcy.admin.v1.PlatformService.ListTransactions:input_type -> rkcy.admin.v1.ListTransactionsRequest
-	24, // 75: rkcy.admin.v1.PlatformService.SearchTransactions:input_type -> rkcy.admin.v1.SearchTransactionsRequest
-	29, // 76: rkcy.admin.v1.PlatformService.FollowTransactions:input_type -> rkcy.admin.v1.FollowTransactionsRequest
-	30, // 77: rkcy.admin.v1.PlatformService.TraceTransaction:input_type -> rkcy.admin.v1.TraceTransactionRequest
-	33, // 78: rkcy.admin.v1.PlatformService.CancelTransactions:input_type -> rkcy.admin.v1.BulkRequest
-	33, // 79: rkcy.admin.v1.PlatformService.RetryTransactions:input_type -> rkcy.admin.v1.BulkRequest
-	20, // 80: rkcy.admin.v1.PlatformService.ResolveTransaction:input_type -> rkcy.admin.v1.ResolveTransactionRequest
-	36, // 81: rkcy.admin.v1.PlatformService.ListDeadLetters:input_type -> rkcy.admin.v1.ListDeadLettersRequest
-	39, // 82: rkcy.admin.v1.PlatformService.GetDeadLetter:input_type -> rkcy.admin.v1.GetDeadLetterRequest
-	40, // 83: rkcy.admin.v1.PlatformService.Redrive:input_type -> rkcy.admin.v1.RedriveRequest
-	40, // 84: rkcy.admin.v1.PlatformService.Discard:input_type -> rkcy.admin.v1.RedriveRequest
-	43, // 85: rkcy.admin.v1.PlatformService.ListSchedules:input_type -> rkcy.admin.v1.ListSchedulesRequest
-	45, // 86: rkcy.admin.v1.PlatformService.RunSchedule:input_type -> rkcy.admin.v1.RunScheduleRequest
-	48, // 87: rkcy.admin.v1.PlatformService.Pause:input_type -> rkcy.admin.v1.PauseRequest
-	48, // 88: rkcy.admin.v1.PlatformService.Resume:input_type -> rkcy.admin.v1.PauseRequest
-	51, // 89: rkcy.admin.v1.PlatformService.Skip:input_type -> rkcy.admin.v1.SkipRequest
-	54, // 90: rkcy.admin.v1.PlatformService.ListAudit:input_type -> rkcy.admin.v1.ListAuditRequest
-	57, // 91: rkcy.admin.v1.PlatformService.ListInstances:input_type -> rkcy.admin.v1.ListInstancesRequest
-	62, // 92: rkcy.admin.v1.PlatformService.ShowInstance:input_type -> rkcy.admin.v1.ShowInstanceRequest
-	69, // 93: rkcy.admin.v1.PlatformService.InstanceHistory:input_type -> rkcy.admin.v1.InstanceHistoryRequest
-	65, // 94: rkcy.admin.v1.PlatformService.CreateInstance:input_type -> rkcy.admin.v1.CreateInstanceRequest
-	66, // 95: rkcy.admin.v1.PlatformService.UpdateInstance:input_type -> rkcy.admin.v1.UpdateInstanceRequest
-	67, // 96: rkcy.admin.v1.PlatformService.DeleteInstance:input_type -> rkcy.admin.v1.DeleteInstanceRequest
-	72, // 97: rkcy.admin.v1.PlatformService.WatchRecords:input_type -> rkcy.admin.v1.WatchRecordsRequest
-	77, // 98: rkcy.admin.v1.PlatformService.GetPlatform:output_type -> rkcy.v1.PlatformVersion
-	2,  // 99: rkcy.admin.v1.PlatformService.ListVersions:output_type -> rkcy.admin.v1.ListVersionsResponse
-	5,  // 100: rkcy.admin.v1.PlatformService.UpdatePlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
-	10, // 101: rkcy.admin.v1.PlatformService.GetStatus:output_type -> rkcy.admin.v1.PlatformStatus
-	23, // 102: rkcy.admin.v1.PlatformService.ListTransactions:output_type -> rkcy.admin.v1.ListTransactionsResponse
-	25, // 103: rkcy.admin.v1.PlatformService.SearchTransactions:output_type -> rkcy.admin.v1.SearchTransactionsResponse
-	27, // 104: rkcy.admin.v1.PlatformService.FollowTransactions:output_type -> rkcy.admin.v1.Activity
-	31, // 105: rkcy.admin.v1.PlatformService.TraceTransaction:output_type -> rkcy.admin.v1.TransactionTrace
-	34, // 106: rkcy.admin.v1.PlatformService.CancelTransactions:output_type -> rkcy.admin.v1.BulkResponse
-	34, // 107: rkcy.admin.v1.PlatformService.RetryTransactions:output_type -> rkcy.admin.v1.BulkResponse
-	21, // 108: rkcy.admin.v1.PlatformService.ResolveTransaction:output_type -> rkcy.admin.v1.ResolveTransactionResponse
-	37, // 109: rkcy.admin.v1.PlatformService.ListDeadLetters:output_type -> rkcy.admin.v1.ListDeadLettersResponse
-	38, // 110: rkcy.admin.v1.PlatformService.GetDeadLetter:output_type -> rkcy.admin.v1.DeadLetter
-	41, // 111: rkcy.admin.v1.PlatformService.Redrive:output_type -> rkcy.admin.v1.RedriveResponse
-	41, // 112: rkcy.admin.v1.PlatformService.Discard:output_type -> rkcy.admin.v1.RedriveResponse
-	44, // 113: rkcy.admin.v1.PlatformService.ListSchedules:output_type -> rkcy.admin.v1.ListSchedulesResponse
-	44, // 114: rkcy.admin.v1.PlatformService.RunSchedule:output_type -> rkcy.admin.v1.ListSchedulesResponse
-	49, // 115: rkcy.admin.v1.PlatformService.Pause:output_type -> rkcy.admin.v1.PauseResponse
-	49, // 116: rkcy.admin.v1.PlatformService.Resume:output_type -> rkcy.admin.v1.PauseResponse
-	52, // 117: rkcy.admin.v1.PlatformService.Skip:output_type -> rkcy.admin.v1.SkipResponse
-	55, // 118: rkcy.admin.v1.PlatformService.ListAudit:output_type -> rkcy.admin.v1.ListAuditResponse
-	58, // 119: rkcy.admin.v1.PlatformService.ListInstances:output_type -> rkcy.admin.v1.ListInstancesResponse
-	63, // 120: rkcy.admin.v1.PlatformService.ShowInstance:output_type -> rkcy.admin.v1.InstanceView
-	70, // 121: rkcy.admin.v1.PlatformService.InstanceHistory:output_type -> rkcy.admin.v1.InstanceHistoryResponse
-	68, // 122: rkcy.admin.v1.PlatformService.CreateInstance:output_type -> rkcy.admin.v1.EditedInstance
-	68, // 123: rkcy.admin.v1.PlatformService.UpdateInstance:output_type -> rkcy.admin.v1.EditedInstance
-	68, // 124: rkcy.admin.v1.PlatformService.DeleteInstance:output_type -> rkcy.admin.v1.EditedInstance
-	73, // 125: rkcy.admin.v1.PlatformService.WatchRecords:output_type -> rkcy.admin.v1.WatchedRecord
-	98, // [98:126] is the sub-list for method output_type
-	70, // [70:98] is the sub-list for method input_type
-	70, // [70:70] is the sub-list for extension type_name
-	70, // [70:70] is the sub-list for extension extendee
-	0,  // [0:70] is the sub-list for field type_name
+	32, // 35: rkcy.admin.v1.TransactionTrace.other_changes:type_name -> rkcy.admin.v1.TracedStep
+	80, // 36: rkcy.admin.v1.TracedStep.error:type_name -> rkcy.v1.Error
+	81, // 37: rkcy.admin.v1.TracedStep.payload:type_name -> google.protobuf.Value
+	81, // 38: rkcy.admin.v1.TracedStep.result:type_name -> google.protobuf.Value
+	81, // 39: rkcy.admin.v1.TracedStep.before:type_name -> google.protobuf.Value
+	81, // 40: rkcy.admin.v1.TracedStep.after:type_name -> google.protobuf.Value
+	32, // 41: rkcy.admin.v1.TracedStep.calls:type_name -> rkcy.admin.v1.TracedStep
+	22, // 42: rkcy.admin.v1.BulkRequest.filter:type_name -> rkcy.admin.v1.ListTransactionsRequest
+	35, // 43: rkcy.admin.v1.BulkResponse.items:type_name -> rkcy.admin.v1.BulkItem
+	82, // 44: rkcy.admin.v1.BulkItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
+	80, // 45: rkcy.admin.v1.BulkItem.error:type_name -> rkcy.v1.Error
+	38, // 46: rkcy.admin.v1.ListDeadLettersResponse.dead_letters:type_name -> rkcy.admin.v1.DeadLetter
+	81, // 47: rkcy.admin.v1.DeadLetter.record:type_name -> google.protobuf.Value
+	42, // 48: rkcy.admin.v1.RedriveResponse.items:type_name -> rkcy.admin.v1.RedriveItem
+	82, // 49: rkcy.admin.v1.RedriveItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
+	46, // 50: rkcy.admin.v1.ListSchedulesResponse.schedules:type_name -> rkcy.admin.v1.ScheduleStatus
+	83, // 51: rkcy.admin.v1.ScheduleStatus.runs:type_name -> rkcy.v1.ScheduleRun
+	47, // 52: rkcy.admin.v1.PauseRequest.scope:type_name -> rkcy.admin.v1.Scope
+	50, // 53: rkcy.admin.v1.PauseResponse.pauses:type_name -> rkcy.admin.v1.PauseState
+	47, // 54: rkcy.admin.v1.PauseState.scope:type_name -> rkcy.admin.v1.Scope
+	53, // 55: rkcy.admin.v1.SkipResponse.failing:type_name -> rkcy.admin.v1.SkippableChange
+	56, // 56: rkcy.admin.v1.ListAuditResponse.entries:type_name -> rkcy.admin.v1.AuditEntry
+	61, // 57: rkcy.admin.v1.ListInstancesResponse.instances:type_name -> rkcy.admin.v1.ListedInstance
+	59, // 58: rkcy.admin.v1.ListInstancesResponse.table:type_name -> rkcy.admin.v1.InstanceTable
+	60, // 59: rkcy.admin.v1.InstanceTable.fields:type_name -> rkcy.admin.v1.InstanceField
+	81, // 60: rkcy.admin.v1.ListedInstance.instance:type_name -> google.protobuf.Value
+	81, // 61: rkcy.admin.v1.InstanceView.committed:type_name -> google.protobuf.Value
+	78, // 62: rkcy.admin.v1.InstanceView.holders:type_name -> rkcy.admin.v1.WaitingTransaction
+	78, // 63: rkcy.admin.v1.InstanceView.queue:type_name -> rkcy.admin.v1.WaitingTransaction
+	64, // 64: rkcy.admin.v1.InstanceView.databases:type_name -> rkcy.admin.v1.DatabaseRow
+	81, // 65: rkcy.admin.v1.DatabaseRow.row:type_name -> google.protobuf.Value
+	84, // 66: rkcy.admin.v1.CreateInstanceRequest.values:type_name -> google.protobuf.Struct
+	84, // 67: rkcy.admin.v1.UpdateInstanceRequest.values:type_name -> google.protobuf.Struct
+	71, // 68: rkcy.admin.v1.InstanceHistoryResponse.changes:type_name -> rkcy.admin.v1.InstanceChange
+	81, // 69: rkcy.admin.v1.InstanceChange.instance:type_name -> google.protobuf.Value
+	81, // 70: rkcy.admin.v1.WatchedRecord.record:type_name -> google.protobuf.Value
+	0,  // 71: rkcy.admin.v1.PlatformService.GetPlatform:input_type -> rkcy.admin.v1.GetPlatformRequest
+	1,  // 72: rkcy.admin.v1.PlatformService.ListVersions:input_type -> rkcy.admin.v1.ListVersionsRequest
+	4,  // 73: rkcy.admin.v1.PlatformService.UpdatePlatform:input_type -> rkcy.admin.v1.UpdatePlatformRequest
+	9,  // 74: rkcy.admin.v1.PlatformService.GetStatus:input_type -> rkcy.admin.v1.GetStatusRequest
+	22, // 75: rkcy.admin.v1.PlatformService.ListTransactions:input_type -> rkcy.admin.v1.ListTransactionsRequest
+	24, // 76: rkcy.admin.v1.PlatformService.SearchTransactions:input_type -> rkcy.admin.v1.SearchTransactionsRequest
+	29, // 77: rkcy.admin.v1.PlatformService.FollowTransactions:input_type -> rkcy.admin.v1.FollowTransactionsRequest
+	30, // 78: rkcy.admin.v1.PlatformService.TraceTransaction:input_type -> rkcy.admin.v1.TraceTransactionRequest
+	33, // 79: rkcy.admin.v1.PlatformService.CancelTransactions:input_type -> rkcy.admin.v1.BulkRequest
+	33, // 80: rkcy.admin.v1.PlatformService.RetryTransactions:input_type -> rkcy.admin.v1.BulkRequest
+	20, // 81: rkcy.admin.v1.PlatformService.ResolveTransaction:input_type -> rkcy.admin.v1.ResolveTransactionRequest
+	36, // 82: rkcy.admin.v1.PlatformService.ListDeadLetters:input_type -> rkcy.admin.v1.ListDeadLettersRequest
+	39, // 83: rkcy.admin.v1.PlatformService.GetDeadLetter:input_type -> rkcy.admin.v1.GetDeadLetterRequest
+	40, // 84: rkcy.admin.v1.PlatformService.Redrive:input_type -> rkcy.admin.v1.RedriveRequest
+	40, // 85: rkcy.admin.v1.PlatformService.Discard:input_type -> rkcy.admin.v1.RedriveRequest
+	43, // 86: rkcy.admin.v1.PlatformService.ListSchedules:input_type -> rkcy.admin.v1.ListSchedulesRequest
+	45, // 87: rkcy.admin.v1.PlatformService.RunSchedule:input_type -> rkcy.admin.v1.RunScheduleRequest
+	48, // 88: rkcy.admin.v1.PlatformService.Pause:input_type -> rkcy.admin.v1.PauseRequest
+	48, // 89: rkcy.admin.v1.PlatformService.Resume:input_type -> rkcy.admin.v1.PauseRequest
+	51, // 90: rkcy.admin.v1.PlatformService.Skip:input_type -> rkcy.admin.v1.SkipRequest
+	54, // 91: rkcy.admin.v1.PlatformService.ListAudit:input_type -> rkcy.admin.v1.ListAuditRequest
+	57, // 92: rkcy.admin.v1.PlatformService.ListInstances:input_type -> rkcy.admin.v1.ListInstancesRequest
+	62, // 93: rkcy.admin.v1.PlatformService.ShowInstance:input_type -> rkcy.admin.v1.ShowInstanceRequest
+	69, // 94: rkcy.admin.v1.PlatformService.InstanceHistory:input_type -> rkcy.admin.v1.InstanceHistoryRequest
+	65, // 95: rkcy.admin.v1.PlatformService.CreateInstance:input_type -> rkcy.admin.v1.CreateInstanceRequest
+	66, // 96: rkcy.admin.v1.PlatformService.UpdateInstance:input_type -> rkcy.admin.v1.UpdateInstanceRequest
+	67, // 97: rkcy.admin.v1.PlatformService.DeleteInstance:input_type -> rkcy.admin.v1.DeleteInstanceRequest
+	72, // 98: rkcy.admin.v1.PlatformService.WatchRecords:input_type -> rkcy.admin.v1.WatchRecordsRequest
+	77, // 99: rkcy.admin.v1.PlatformService.GetPlatform:output_type -> rkcy.v1.PlatformVersion
+	2,  // 100: rkcy.admin.v1.PlatformService.ListVersions:output_type -> rkcy.admin.v1.ListVersionsResponse
+	5,  // 101: rkcy.admin.v1.PlatformService.UpdatePlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
+	10, // 102: rkcy.admin.v1.PlatformService.GetStatus:output_type -> rkcy.admin.v1.PlatformStatus
+	23, // 103: rkcy.admin.v1.PlatformService.ListTransactions:output_type -> rkcy.admin.v1.ListTransactionsResponse
+	25, // 104: rkcy.admin.v1.PlatformService.SearchTransactions:output_type -> rkcy.admin.v1.SearchTransactionsResponse
+	27, // 105: rkcy.admin.v1.PlatformService.FollowTransactions:output_type -> rkcy.admin.v1.Activity
+	31, // 106: rkcy.admin.v1.PlatformService.TraceTransaction:output_type -> rkcy.admin.v1.TransactionTrace
+	34, // 107: rkcy.admin.v1.PlatformService.CancelTransactions:output_type -> rkcy.admin.v1.BulkResponse
+	34, // 108: rkcy.admin.v1.PlatformService.RetryTransactions:output_type -> rkcy.admin.v1.BulkResponse
+	21, // 109: rkcy.admin.v1.PlatformService.ResolveTransaction:output_type -> rkcy.admin.v1.ResolveTransactionResponse
+	37, // 110: rkcy.admin.v1.PlatformService.ListDeadLetters:output_type -> rkcy.admin.v1.ListDeadLettersResponse
+	38, // 111: rkcy.admin.v1.PlatformService.GetDeadLetter:output_type -> rkcy.admin.v1.DeadLetter
+	41, // 112: rkcy.admin.v1.PlatformService.Redrive:output_type -> rkcy.admin.v1.RedriveResponse
+	41, // 113: rkcy.admin.v1.PlatformService.Discard:output_type -> rkcy.admin.v1.RedriveResponse
+	44, // 114: rkcy.admin.v1.PlatformService.ListSchedules:output_type -> rkcy.admin.v1.ListSchedulesResponse
+	44, // 115: rkcy.admin.v1.PlatformService.RunSchedule:output_type -> rkcy.admin.v1.ListSchedulesResponse
+	49, // 116: rkcy.admin.v1.PlatformService.Pause:output_type -> rkcy.admin.v1.PauseResponse
+	49, // 117: rkcy.admin.v1.PlatformService.Resume:output_type -> rkcy.admin.v1.PauseResponse
+	52, // 118: rkcy.admin.v1.PlatformService.Skip:output_type -> rkcy.admin.v1.SkipResponse
+	55, // 119: rkcy.admin.v1.PlatformService.ListAudit:output_type -> rkcy.admin.v1.ListAuditResponse
+	58, // 120: rkcy.admin.v1.PlatformService.ListInstances:output_type -> rkcy.admin.v1.ListInstancesResponse
+	63, // 121: rkcy.admin.v1.PlatformService.ShowInstance:output_type -> rkcy.admin.v1.InstanceView
+	70, // 122: rkcy.admin.v1.PlatformService.InstanceHistory:output_type -> rkcy.admin.v1.InstanceHistoryResponse
+	68, // 123: rkcy.admin.v1.PlatformService.CreateInstance:output_type -> rkcy.admin.v1.EditedInstance
+	68, // 124: rkcy.admin.v1.PlatformService.UpdateInstance:output_type -> rkcy.admin.v1.EditedInstance
+	68, // 125: rkcy.admin.v1.PlatformService.DeleteInstance:output_type -> rkcy.admin.v1.EditedInstance
+	73, // 126: rkcy.admin.v1.PlatformService.WatchRecords:output_type -> rkcy.admin.v1.WatchedRecord
+	99, // [99:127] is the sub-list for method output_type
+	71, // [71:99] is the sub-list for method input_type
+	71, // [71:71] is the sub-list for extension type_name
+	71, // [71:71] is the sub-list for extension extendee
+	0,  // [0:71] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_admin_v1_platform_proto_init() }

@@ -29,12 +29,14 @@ function address(path, query) {
   return text ? `${path}?${text}` : path;
 }
 
-async function send(method, path, { query, body, signal, timeout } = {}) {
+async function send(method, path, { query, body, signal, timeout, reveal } = {}) {
   // Browsers resolve these segments even if they are escaped, so the response would be about something else.
   if (/\/\.\.?(\/|$)/.test(path)) throw new ApiError(400, { message: 'A browser cannot ask for the keys "." and "..". Use the command line.' });
   const headers = {};
   if (token()) headers.Authorization = `Bearer ${token()}`;
   if (timeout) headers['Grpc-Timeout'] = timeout;
+  // A header has only ASCII, so the reason goes in the encoding of RFC 2047.
+  if (reveal) headers['Rkcy-Reveal'] = `=?utf-8?b?${btoa(String.fromCharCode(...new TextEncoder().encode(reveal)))}?=`;
   if (body !== undefined) headers['Content-Type'] = 'application/json';
   let res;
   try {
@@ -50,8 +52,17 @@ async function send(method, path, { query, body, signal, timeout } = {}) {
   throw new ApiError(res.status, failed);
 }
 
-export async function get(path, query, options) { return (await send('GET', path, { query, ...options })).json(); }
-export async function post(path, body, options) { return (await send('POST', path, { body: body ?? {}, ...options })).json(); }
+// call returns the decoded response. One that is cut off counts as lost.
+async function call(method, path, options) {
+  const res = await send(method, path, options);
+  try {
+    return await res.json();
+  } catch (err) {
+    throw err.name === 'AbortError' ? err : new ApiError(0, { message: 'The response was cut off.' });
+  }
+}
+export const get = (path, query, options) => call('GET', path, { query, ...options });
+export const post = (path, body, options) => call('POST', path, { body: body ?? {}, ...options });
 
 // stream passes every message of a streaming response to a callback, until the stream ends.
 export async function stream(path, query, { signal, each }) {

@@ -1,6 +1,7 @@
 // Modal dialogs, including the confirmation that asks for an audit reason.
 import { h, put, icon } from './dom.js';
-import { callout, field, toast } from './ui.js';
+import { callout, field, lastingToast, toast } from './ui.js';
+import { atMostOnce } from './outcome.js';
 import { refresh } from './poll.js';
 
 let opened = null;
@@ -30,7 +31,9 @@ export function dialog(title, body, { wide } = {}) {
 
 // confirm asks for confirmation. run receives the reason and returns a success message. The dialog
 // stays open while run is pending, and shows its error if it fails. preview returns the result of a dry run.
-export function confirm({ title, text, action, tone = 'primary', body, wide, preview, run }) {
+// readOnly is for an action that is harmless to repeat.
+export function confirm({ title, text, action, tone = 'primary', body, wide, preview, readOnly, run }) {
+  const attempt = readOnly ? run : atMostOnce(run);
   const plan = preview && h('div', null, 'Running a preview…');
   preview?.().then((result) => put(plan, result), (err) => put(plan, callout('bad', 'The preview failed', err.message)));
   const why = h('input', { type: 'text', id: 'reason', autocomplete: 'off', maxlength: '1000', placeholder: 'Recorded in the audit log' });
@@ -39,15 +42,19 @@ export function confirm({ title, text, action, tone = 'primary', body, wide, pre
   const form = h('form', {
     method: 'dialog', onsubmit: async (e) => {
       e.preventDefault();
+      if (go.disabled) return;
       if (!why.value.trim()) { put(problem, 'Enter a reason for the audit log.'); why.focus(); return; }
       go.disabled = true;
       go.setAttribute('aria-busy', 'true');
       put(problem);
       try {
-        const said = await run(why.value.trim());
+        const said = await attempt(why.value.trim());
         el.close();
         if (said) toast(said, 'good');
-      } catch (err) { put(problem, err.message); }
+      } catch (err) {
+        put(problem, err.message);
+        if (!el.open) lastingToast(`${title}: ${err.message}`); // the user has left the dialog meanwhile
+      }
       go.disabled = false;
       go.removeAttribute('aria-busy');
       refresh(); // even a failed action may have had effects

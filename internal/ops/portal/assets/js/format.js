@@ -38,9 +38,6 @@ export const clock = (ms) => clocks.format(new Date(Number(ms)));
 export const stamp = (ms) => full(ms).slice(0, -4).replace(`${days.format(now())} `, '');
 export const full = (ms) => `${days.format(new Date(Number(ms)))} ${clock(ms)}`;
 
-// shortId keeps the end of an ID, because the start is a timestamp that concurrent transactions
-// share.
-export const shortId = (id) => (id && id.length > 13 && /^[0-9a-f-]+$/.test(id) ? `…${id.slice(-12)}` : id ?? '');
 // functionName drops the package and the service from the name of a function.
 export const functionName = (name) => name.slice(name.lastIndexOf('.') + 1);
 export const code = (error) => (error?.code ?? '').replace(/^CODE_/, '');

@@ -16,7 +16,8 @@ export function filters(r, ...controls) {
   const onsubmit = (e) => {
     e.preventDefault();
     const values = [...new FormData(e.target)].map(([name, value]) => [name, value.trim()]);
-    location.hash = href(r.name, { ...r.query, ...Object.fromEntries(values) });
+    const kept = Object.entries(r.query).filter(([name]) => !name.startsWith('page')); // another filter has other pages
+    location.hash = href([r.name, ...r.parts].join('/'), Object.fromEntries([...kept, ...values]));
   };
   return h('form', { class: 'filters', role: 'search', onsubmit }, controls, h('button', { type: 'submit', hidden: true }));
 }

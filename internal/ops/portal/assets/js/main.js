@@ -5,6 +5,7 @@ import * as session from './session.js';
 import { back, failure, loading } from './ui.js';
 import { close as closeDialog, dialog, isOpen } from './dialog.js';
 import { ago } from './format.js';
+import { copyInFull, inFull } from './keys.js';
 import { moveChoice } from './list.js';
 import { leave, refresh } from './poll.js';
 import { startSampling } from './traffic.js';
@@ -21,7 +22,7 @@ import { messages } from './pages/messages.js';
 // Each page has a name, a title, a shortcut, and a function that returns its content for a route.
 const nav = [
   ['overview', 'Overview', 'o', overview],
-  ['transactions', 'Transactions', 't', (r) => (r.parts[0] ? transaction(r.parts[0]) : transactions(r))],
+  ['transactions', 'Transactions', 't', (r) => (r.parts[0] ? transaction(inFull(r.parts[0])) : transactions(r))],
   ['instances', 'Instances', 'i', instances],
   ['dead-letters', 'Dead letters', 'e', deadLetters],
   ['flows', 'Flows', 'f', flows],
@@ -47,22 +48,37 @@ function follow() {
   if (main?.isConnected && shown !== location.hash) show();
 }
 
-function show() {
+function noteAddress() {
   shown = location.hash;
+  const r = route();
+  if (!r.parts.length) searches[r.name] = location.hash;
+}
+
+function show() {
+  noteAddress();
   closeDialog();
   leave();
   const r = route();
   const [, title = 'Portal', , page] = nav.find(([name]) => name === r.name) ?? [];
   for (const [name, a] of Object.entries(links)) a.ariaCurrent = name === r.name ? 'page' : null;
-  if (!r.parts.length) searches[r.name] = location.hash;
   const focused = document.activeElement.closest('select')?.name; // arrow keys change a filter at each step
   put(main, h('div', { class: `page ${r.name}` },
     r.parts.length && ['transactions', 'instances', 'dead-letters'].includes(r.name) ? back(searches[r.name] ?? `#/${r.name}`, title) : null,
-    page ? page(r) : failure({ status: 404, message: `There is no page "${r.name}".` })));
+    content(page, r)));
   main.scrollTop = 0;
   document.title = `${title} · ${session.portal.platform} ${session.portal.environment}`;
   if (focused) main.querySelector(`[name=${focused}]`)?.focus();
   if (seeking) { seeking = false; search(); }
+}
+
+function content(page, r) {
+  if (!page) return failure({ status: 404, message: `There is no page "${r.name}".` });
+  try {
+    return page(r);
+  } catch (err) {
+    if (err.status === undefined) throw err;
+    return failure(err); // the address has a key or an ID that cannot be completed
+  }
 }
 
 // Use the system theme unless the user has chosen one.
@@ -177,6 +193,8 @@ function start() {
 
 setInterval(() => document.querySelectorAll('[data-ago]').forEach((el) => put(el, ago(el.dataset.ago))), 5000);
 addEventListener('hashchange', follow);
+addEventListener('turned', noteAddress);
+addEventListener('copy', copyInFull);
 addEventListener('keydown', key);
 addEventListener('signin', () => { if (main?.isConnected) { setToken(''); signIn('Your key or token is no longer valid.'); } });
 

@@ -79,12 +79,21 @@ export function section(load, draw, settled = () => false) {
 }
 export const once = () => true;
 
-// paged is a section with one page of a list. It calls load(pageToken, signal).
-export function paged(load, draw, settled) {
-  const tokens = [];
+// paged is a section with one page of a list. It calls load(pageToken, signal). The tokens are kept in the address,
+// under a name that begins with "page", so that going back returns to the same page.
+export function paged(load, draw, settled, name = 'page') {
+  const [path, search] = location.hash.split('?');
+  const tokens = new URLSearchParams(search).getAll(name);
+  function remember() {
+    const query = new URLSearchParams(location.hash.split('?')[1]);
+    query.delete(name);
+    for (const token of tokens) query.append(name, token);
+    history.replaceState(null, '', query.size ? `${path}?${query}` : path);
+    dispatchEvent(new Event('turned'));
+  }
   const button = (text, enabled, turn) => h('button', {
     type: 'button', class: 'small', disabled: !enabled,
-    onclick: (e) => { e.target.disabled = true; turn(); refresh(); },
+    onclick: (e) => { e.target.disabled = true; turn(); remember(); refresh(); },
   }, text);
   const pager = (next) => h('div', { class: 'pager' },
     button('Previous', tokens.length, () => tokens.pop()),

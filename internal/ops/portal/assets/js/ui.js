@@ -1,6 +1,7 @@
 // Shared UI components.
 import { h, put, icon } from './dom.js';
-import { ago, code, full, shortId, stamp } from './format.js';
+import { ago, code, full, stamp } from './format.js';
+import { shortId, shortKey } from './keys.js';
 import { portal } from './session.js';
 
 const tones = {
@@ -42,6 +43,13 @@ export function toast(text, tone = '') {
   document.getElementById('toasts').append(el);
   setTimeout(() => el.classList.add('gone'), 4200);
   setTimeout(() => el.remove(), 4600);
+}
+
+// lastingToast stays until it is closed, for what the user must not miss.
+export function lastingToast(text) {
+  const dismiss = h('button', { type: 'button', class: 'ghost tiny', 'aria-label': 'Close', onclick: () => el.remove() }, icon('cross', 14));
+  const el = h('div', { class: 'toast bad', role: 'alert' }, text, dismiss);
+  document.getElementById('toasts').append(el);
 }
 
 export function empty(iconName, title, text, ...more) {
@@ -127,47 +135,9 @@ function fold(label, depth, rows) {
   return h('details', { open: depth < 4 && rows.length < 30, class: 'j-fold' }, h('summary', null, label), rows);
 }
 
-// leaves flattens a tree to path → text.
-function leaves(value, path = '', out = new Map()) {
-  if (value !== null && typeof value === 'object' && Object.keys(value).length) {
-    for (const [k, v] of Object.entries(value)) leaves(v, path ? `${path}.${k}` : k, out);
-  } else if (path) out.set(path, value === null || value === undefined ? null : typeof value === 'object' ? (Array.isArray(value) ? '[ ]' : '{ }') : String(value));
-  return out;
-}
-
-// diff shows the changed fields, and the unchanged ones on request.
-export function diff(before, after, { labels = ['before', 'after'], unknown = false, quiet = false } = {}) {
-  const a = leaves(before), b = leaves(after);
-  const names = [...new Set([...a.keys(), ...b.keys()])].sort();
-  const rows = [], same = [];
-  for (const n of names) {
-    const x = a.get(n), y = b.get(n);
-    const cell = (v, tone) => h('td', { class: `mono ${tone}` }, v === undefined ? h('span', { class: 'j-null' }, '—') : v ?? h('span', { class: 'j-null' }, 'nothing'));
-    const changed = x !== y && !unknown;
-    (changed ? rows : same).push(h('tr', { class: changed ? 'changed' : '' }, h('th', { scope: 'row', class: 'mono' }, n),
-      cell(unknown ? undefined : x, changed && x !== undefined ? 'was' : ''), cell(y, changed && y !== undefined ? 'is' : '')));
-  }
-  const body = h('tbody', null, rows);
-  const t = h('div', { class: 'scrollx' }, h('table', { class: 'diff', 'aria-label': `${labels[0]} and ${labels[1]}` },
-    h('thead', null, h('tr', null, h('th', { scope: 'col' }, 'Field'), h('th', { scope: 'col' }, labels[0]), h('th', { scope: 'col' }, labels[1]))), body));
-  if (!same.length || quiet) return rows.length ? t : null;
-  if (!rows.length) { body.append(...same); return t; }
-  const more = h('button', { type: 'button', class: 'ghost small', onclick: () => { body.append(...same); more.remove(); } }, `Show ${same.length} that did not change`);
-  return h('div', null, t, more);
-}
-
 export function tabs(label, list, current, href) {
   return h('nav', { class: 'tabs', 'aria-label': label }, list.map(([id, text]) => h('a', { href: href(id), 'aria-current': id === current ? 'page' : null }, text)));
 }
 
-// keyParts splits a key that txn.JoinKey has made of n parts. Any other key is returned as one part.
-export function keyParts(key, n) {
-  const parts = key.split('/');
-  return n > 1 && parts.length === n ? parts.map((part) => part.replace(/%2F|%25/g, decodeURIComponent)) : [key];
-}
-
-// shorten keeps the end of a long key, or part of a key, because that is where keys differ.
-export const shorten = (text, most = 20) => (text.length > most ? `…${text.slice(8 - most)}` : text);
-export const shortKey = (concern, key) => keyParts(key, portal.forms[concern]?.key_parts.length).map((part) => shorten(part)).join(' / ');
 export const instanceHref = (concern, key) => `#/instances/${encodeURIComponent(concern)}/${encodeURIComponent(key)}`;
 export const instanceLink = (concern, key, { short } = {}) => h('a', { href: instanceHref(concern, key), class: 'inst', title: `${concern} ${key}` }, h('small', null, concern), h('span', { class: 'mono' }, short ? shortKey(concern, key) : key));

@@ -1,4 +1,5 @@
 // Schedules and sources.
+import { shortId } from '../keys.js';
 import { h, icon } from '../dom.js';
 import { get, post } from '../api.js';
 import { duration, num } from '../format.js';
@@ -30,7 +31,7 @@ function schedule(s) {
     td(when(r.planned_ms), 'nowrap'),
     td(Number(r.ended_ms) ? duration(r.ended_ms - r.begun_ms) : '—', 'num'),
     td(r.error ? r.error.message : badge(Number(r.ended_ms) ? 'done' : 'running'), 'reason'),
-    td(r.txn_id ? r.txn_id.split(', ').map((id) => h('a', { href: `#/transactions/${id}` }, id.slice(-12), ' ')) : '—', 'mono')));
+    td(r.txn_id ? r.txn_id.split(', ').map((id) => h('a', { href: `#/transactions/${id}` }, shortId(id), ' ')) : '—', 'mono')));
   return card([icon('clock', 18), s.name, badge(s.state, tones[s.state]), h('span', { class: 'muted small' }, `${s.cron} in ${s.time_zone} · ${s.method}`)],
     { flush: true, actions: [paused ? null : h('span', { class: 'muted small' }, 'next ', when(s.next_ms)), runNow, pauser({ schedule: s.name }, paused)] },
     runs.length ? table(`Runs of ${s.name}`, ['Planned', 'Took', 'Result', 'Transaction'], runs) : note('No runs yet.'));

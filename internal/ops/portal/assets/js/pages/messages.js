@@ -1,8 +1,9 @@
 // Records of all topics, decoded, as they are written.
+import { inFull, shortKey } from '../keys.js';
 import { h, put } from '../dom.js';
 import { stream } from '../api.js';
 import { clock, full, now, num } from '../format.js';
-import { callout, card, copyButton, empty, facts, ident, instanceLink, pageHead, shortKey, table, td, tree } from '../ui.js';
+import { callout, card, copyButton, empty, facts, ident, instanceLink, pageHead, table, td, tree } from '../ui.js';
 import { dialog } from '../dialog.js';
 import { anyOf, choice, filters, live, liveButton, row, searchBox } from '../list.js';
 import { pageSignal } from '../poll.js';
@@ -15,7 +16,7 @@ const pageSize = 100;
 
 export function messages(r) {
   const { kind, concern, key, txn, since = 60_000 } = r.query;
-  const query = { kinds: kind, concern, key, txn_id: txn, details: true, bookkeeping: true, since_ms: since === 'all' ? 1 : now() - since };
+  const query = { kinds: kind, concern, key: inFull(key, concern), txn_id: inFull(txn), details: true, bookkeeping: true, since_ms: since === 'all' ? 1 : now() - since };
   const signal = pageSignal();
   const notice = h('div');
   const list = h('div', null, empty('messages', 'No records yet', 'Records appear here as they are committed.'));

@@ -60,9 +60,16 @@ export function overview() {
 
 // problems shows the server's verdict. The portal has none of its own.
 function problems(status) {
-  const shown = status.problems.map((p) => callout(severityTones[p.severity], p.cause,
+  const causes = [];
+  for (const p of status.problems) {
+    if (p.caused_by) causes.at(-1).effects.push(p); // effects follow their cause
+    else causes.push({ ...p, effects: [] });
+  }
+  const shown = causes.map((p) => callout(severityTones[p.severity], p.cause,
     h('p', null, p.remedy),
-    h('p', { class: 'small' }, `${p.severity} · ${p.reason}`, Number(p.since_ms) ? [' · began ', when(p.since_ms)] : null)));
+    h('p', { class: 'small' }, `${p.severity} · ${p.reason}`, Number(p.since_ms) ? [' · began ', when(p.since_ms)] : null),
+    p.effects.length > 0 && [h('p', null, 'Likely effects:'),
+      h('ul', { class: 'effects small' }, p.effects.map((e) => h('li', { title: e.remedy }, `${e.cause} · ${e.reason}`)))]));
   const size = [plural(status.members.filter((m) => m.alive).length, 'process', 'processes'), plural(status.brokers, 'broker'),
     plural(status.databases.length, 'database')];
   const rest = shown.splice(3); // the worst come first, and the charts should stay in view

@@ -2,9 +2,11 @@
 import { h, put } from '../dom.js';
 import { get, post } from '../api.js';
 import { duration, num, plural } from '../format.js';
-import { badge, callout, card, chip, copyButton, diff, empty, facts, failure, loading, pageHead, select, table, tabs, tree, when } from '../ui.js';
+import { badge, callout, card, chip, copyButton, empty, facts, failure, loading, pageHead, select, table, tabs, tree, when } from '../ui.js';
 import { confirm } from '../dialog.js';
-import { once, section } from '../poll.js';
+import { diff } from '../diff.js';
+import { filters, searchBox } from '../list.js';
+import { once, paged, section } from '../poll.js';
 import { act } from '../session.js';
 
 const list = [['configuration', 'Configuration'], ['history', 'History'], ['change', 'Change'], ['audit', 'Audit log']];
@@ -16,10 +18,9 @@ export function platform(r) {
     configuration: [configuration, '/v1/platform'],
     history: [history, '/v1/platform/versions', { page_size: 200 }],
     change: [change, '/v1/platform'],
-    audit: [audit, '/v1/platform/audit', { page_size: 500 }],
-  }[tab];
+  }[tab] ?? [];
   return [pageHead('Platform', 'The published configuration, and who has changed what.'), tabs('Platform', list, tab, (t) => `#/platform/${t}`),
-    section((signal) => get(path, query, { signal }), draw, once)];
+    tab === 'audit' ? auditLog(r) : section((signal) => get(path, query, { signal }), draw, once)];
 }
 
 function configuration(v) {
@@ -83,8 +84,14 @@ function change(current) {
   return h('div', null, card('A new platform file', {}, h('p', { class: 'muted' }, `Version ${current.version} is published. Leave out passwords: only the names of storage targets are published.`), pick, file, h('div', { class: 'actions' }, act('Preview changes', 'admin', () => dry.click(), { tone: 'primary' }))), result);
 }
 
-function audit(res) {
+function auditLog(r) {
+  const { search } = r.query;
+  const load = (token, signal) => get('/v1/platform/audit', { search, page_size: 100, page_token: token }, { signal });
+  return [filters(r, searchBox(r, 'search', 'Who, what or why')), paged(load, (res) => audit(res, search), once)];
+}
+
+function audit(res, search) {
   return h('div', null, res.entries.length ? card(null, { flush: true }, table('Audit log', ['When', 'Who', 'Action', 'On', 'Reason', 'Outcome'],
     res.entries.map((e) => h('tr', null, h('td', { class: 'nowrap muted' }, when(e.time_ms)), h('td', { class: 'mono' }, e.author), h('td', null, badge(e.action, ['pause', 'fence', 'cancel'].includes(e.action) ? 'warn' : 'info')), h('td', null, e.subject), h('td', { class: 'reason' }, e.reason || '—'), h('td', { class: 'muted small wide-only' }, e.outcome || '—')))))
-    : empty('inbox', 'The audit log is empty'));
+    : empty('inbox', search ? 'No entry matches the search' : 'The audit log is empty'));
 }

@@ -2,7 +2,8 @@
 import { h, icon } from '../dom.js';
 import { get, post, segment } from '../api.js';
 import { code, duration, full, functionName, now, plural } from '../format.js';
-import { badge, callout, card, chip, diff, empty, errorCallout, facts, ident, instanceLink, note, pageHead, tree, when } from '../ui.js';
+import { badge, callout, card, chip, empty, errorCallout, facts, ident, instanceLink, note, pageHead, tree, when } from '../ui.js';
+import { diff } from '../diff.js';
 import { confirm } from '../dialog.js';
 import { act, portal } from '../session.js';
 import { href, term } from '../list.js';
@@ -57,16 +58,18 @@ function retry(t) {
   });
 }
 
-// changes shows each of the application's instances before and after the transaction.
+// changes shows each of the application's instances before and after the transaction, or each step and compensation
+// of a saga.
 function changes(t) {
-  const flatten = (list) => list.flatMap((st) => [st, ...flatten(st.calls)]);
-  const changed = flatten(t.steps).filter((st) => st.changed && !portal.internal_concerns.includes(st.concern));
+  const flatten = (list, outcome) => list.flatMap((st) => [{ ...st, outcome: outcome ?? st.outcome }, ...flatten(st.calls, outcome ?? st.outcome)]);
+  const changed = flatten([...t.steps, ...t.other_changes]).filter((st) => st.changed && !portal.internal_concerns.includes(st.concern));
   const effect = (st) => {
     if (st.deleted) return badge('deleted', 'bad');
     return badge(Number(st.before_version) || st.before_unknown ? `version ${st.after_version}` : 'created', 'good');
   };
-  return h('div', { class: 'cols two' }, changed.map((st) => card([instanceLink(st.concern, st.key, { short: true }), effect(st)], { flush: true },
-    diff(body(st.before), body(st.after), { unknown: st.before_unknown }),
+  const fate = ({ outcome }) => t.saga && outcome && outcome !== 'done' && badge(outcome, outcomes[outcome]);
+  return h('div', { class: 'cols two' }, changed.map((st) => card([instanceLink(st.concern, st.key, { short: true }), effect(st), fate(st)], { flush: true },
+    diff(body(st.before), body(st.after), { unknown: st.before_unknown, changedMasks: st.changed_masks }),
     st.before_unknown ? note('The previous version was not found in the change feed.') : null)));
 }
 
@@ -99,7 +102,7 @@ const body = (v) => (v && typeof v === 'object' && 'value' in v ? { ...v.value }
 const isEmpty = (v) => v === null || v === '' || typeof v === 'object' && !Object.keys(v).length;
 const io = (label, v) => h('div', null, h('span', { class: 'io-label' }, label), isEmpty(v) ? h('span', { class: 'j-null' }, 'nothing') : tree(v));
 
-const outcomes = { done: 'good', failed: 'bad', kept: 'warn', 'to be undone': 'bad' };
+const outcomes = { done: 'good', failed: 'bad', kept: 'warn', undone: 'warn', compensation: 'info', 'to be undone': 'bad' };
 export const tones = { process: 'accent', state: 'warn', storage: 'good', 'dead-letter': 'bad', response: 'violet' };
 
 function timeline(t, open) {

@@ -5,6 +5,7 @@ import { code, duration, functionName, now, plural } from '../format.js';
 import { at, badge, callout, card, chip, empty, instanceLink, note, pageHead, table, td, when } from '../ui.js';
 import { confirm } from '../dialog.js';
 import { act, portal } from '../session.js';
+import { inFull } from '../keys.js';
 import { paged } from '../poll.js';
 import { choice, filters, live, liveButton, row, searchBox } from '../list.js';
 
@@ -26,7 +27,7 @@ export function transactions(r) {
   const { q = '', state = '', age = 0 } = r.query;
   const given = Object.fromEntries([...q.matchAll(termPattern)].map((m) => [m[1], m[2]?.replaceAll('""', '"') ?? m[3]]));
   const { key = q.replace(termPattern, '').trim(), concern, error, ...endedOnly } = given;
-  const common = { key, concern, error, function: r.query.function };
+  const common = { key: inFull(key, concern), concern, error, function: r.query.function };
   const isEnded = state === 'committed' || state === 'aborted';
   // Bulk actions must never reach beyond the search, so the open transactions are left out if they cannot honor it.
   const canSearchOpen = age >= 0 && !Object.keys(endedOnly).length;
@@ -60,7 +61,7 @@ function openList(filter) {
     return [byID, incomplete, card(['Open', h('span', { class: 'muted small' }, total)],
       { flush: true, id: 'open', actions: bulkActions(filter, res.transactions) },
       rows.length ? table('Open transactions', ['State', 'Call', 'Instances', 'Due', 'Since'], rows) : note(res.next_page_token ? 'None on this page.' : 'None.'))];
-  }, () => !live);
+  }, () => !live, 'page_open');
 }
 
 function endedList({ slower, before, ...filter }, age) {
