@@ -332,7 +332,7 @@ func (x *executor) wake(p *partition, s *locktable.Entry) {
 			x.rejectInvalid(p, v, w.Err)
 		case w.Placeholder:
 			x.beginTurn(p, v)
-		case txnstate.WaitLimitMs(v) < x.env.nowMs:
+		case !s.TryStart(v, x.env.nowMs):
 			// Waiters expire only on a tick. One that started this late would take locks, and then miss its deadline.
 			x.fail(p, v, driver.Transient, txnstate.ErrDeadline(v))
 		case accessChanged(p, w):

@@ -71,6 +71,7 @@ type Entry struct {
 	key      string
 	queue    Queue[*Waiter]
 	restarts restartQueue
+	pace     pace
 	// waiterBytes is the size of the waiting visits.
 	waiterBytes int64
 	// resumed is Contention.Resumed.
