@@ -49,6 +49,7 @@ type visitMemory struct {
 	txn         rkcyv1.Transaction
 	call        rkcyv1.Step
 	target      rkcyv1.Step
+	replyTo     rkcyv1.ReplyTo
 	key         rkcyv1.Idempotency
 	coordinator rkcyv1.Participant
 }

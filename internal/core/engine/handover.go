@@ -74,7 +74,7 @@ func (all *visitMemory) copyFirstVisit(original *txnstate.Request) *rkcyv1.Visit
 	t := v.GetTxn()
 	t.Id = append(ids[0][:0], t.GetId()...)
 	t.Secret = append(ids[1][:0], t.GetSecret()...)
-	t.ReplyTo = t.GetReplyTo().CloneVT()
+	t.ReplyTo = copyTo(&all.replyTo, t.GetReplyTo())
 	t.Headers = maps.Clone(t.GetHeaders())
 	t.Call = copyTo(&all.call, t.GetCall())
 	all.call.Precondition = all.call.GetPrecondition().CloneVT()

@@ -257,7 +257,8 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 	default:
 		k.env.stats.Repeats++
 		rec = codec.Clone(rec) // the state log may still refer to the old one
-		rec.Waiters = append(rec.Waiters, &rkcyv1.WaitingRetry{TxnId: t.GetId(), ReplyTo: t.GetReplyTo()})
+		// The address is copied, or it would keep the whole visit in memory; see visitMemory.
+		rec.Waiters = append(rec.Waiters, &rkcyv1.WaitingRetry{TxnId: t.GetId(), ReplyTo: t.GetReplyTo().CloneVT()})
 		p.keys.running.Replace(rec)
 	}
 }

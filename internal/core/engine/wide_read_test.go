@@ -15,7 +15,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// costlyWatchdog never interrupts a run, but takes a lock and reads the clock whenever a processor's watchdog does.
+// costlyWatchdog never interrupts a run, but takes a lock at each notification, and reads a real clock.
 type costlyWatchdog struct {
 	mu    sync.Mutex
 	calls uint64
