@@ -140,7 +140,7 @@ type attempt struct {
 	// recorded is set if a checkpoint names the attempt, or is about to.
 	recorded bool
 	// held is set while the attempt waits for Engine.Resume. origin is then the origin of its visit.
-	held bool
+	held   bool
 	origin origin.Origin
 }
 

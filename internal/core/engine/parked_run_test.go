@@ -179,7 +179,9 @@ func TestParkedRunEndsEarly(t *testing.T) {
 		rest    body
 		want    errcode.Code
 	}{
-		"deadline after the load": {disturb: func(x *coldTable, _ *simTxn) { x.now = x.now.Add(time.Hour) }, want: errcode.DeadlineExceeded},
+		"deadline after the load": {
+			disturb: func(x *coldTable, _ *simTxn) { x.now = x.now.Add(time.Hour) }, want: errcode.DeadlineExceeded,
+		},
 		"deadline during the load": {
 			disturb: func(x *coldTable, _ *simTxn) {
 				x.database.held, x.now = true, x.now.Add(time.Hour)
@@ -301,7 +303,7 @@ func TestKeptFunctionCanBeAbandoned(t *testing.T) {
 					if next == "return" {
 						return &list{}, nil
 					}
-					defer outstanding.Get() //nolint:errcheck // it only has to return
+					defer outstanding.Get()
 					if next == "call" {
 						callLine(tx, "alpha/k0 Append")
 					}

@@ -75,10 +75,10 @@ type run struct {
 
 // newRun begins a run in the memory of the last one. It is valid until the next one begins.
 func (x *executor) newRun(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step, kind txnstate.Kind) *run {
-	r, arena := &x.run, &x.runner.arena
+	r, arena, last := &x.run, &x.runner.arena, &x.run.rows
 	arena.Reset()
-	r.rows.reset()
-	*r = run{rows: r.rows, arena: arena}
+	last.reset()
+	*r = run{rows: *last, arena: arena}
 	r.begin(x, p, v, unit, kind)
 	if !r.resumed { // most transactions end in their first run, so their steps need no memory of their own
 		v.Steps = arena.List()

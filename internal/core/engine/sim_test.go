@@ -146,9 +146,9 @@ type sim struct {
 
 // simEdge generates the workload and receives the responses.
 type simEdge struct {
+	sim *sim
 	// If polls is true, it requests a position at every event.
 	polls bool
-	sim *sim
 	// keys is the number of instances of each Concern.
 	keys int
 	// If sagas is true, the workload includes sagas but no creates or deletes, which could remove
@@ -179,10 +179,10 @@ type simEdge struct {
 
 // simCluster models the workers of package processor and their consumer group.
 type simCluster struct {
-	// engines lists all engines so far, including those that have crashed.
-	engines []*Engine
 	sim     *sim
 	workers []*simWorker
+	// engines lists all engines so far, including those that have crashed.
+	engines []*Engine
 	// These are the consumer group's current generation and its assignment of partitions to
 	// workers.
 	generation int
