@@ -104,15 +104,12 @@ func (c *Comparison) Run(ctx context.Context, t *Target) error {
 			return err
 		}
 		c.CutNumber = at.CutNumber
-		if err := c.compare(ctx, tx, index); err != nil {
-			return err
-		}
+		err := c.compare(ctx, tx, index)
 		// A row that the index cannot hold need not cause a difference, so both are checked. The saved cut tells
 		// promoteMarks that the build has compared this database.
-		if !c.Save || c.Differences > 0 || c.Violation != nil {
-			return nil
+		if err == nil && c.Save && c.Differences == 0 && c.Violation == nil {
+			_, err = tx.Exec(ctx, saveAgreement, c.Index, c.CutNumber)
 		}
-		_, err := tx.Exec(ctx, saveAgreement, c.Index, c.CutNumber)
 		return err
 	})
 	if err != nil {

@@ -78,7 +78,8 @@ func TestOnlyChangedColumnsOfLargeRowsAreWritten(t *testing.T) {
 		text, word string
 		stored     int
 	}{{a, b, 2}, {a, b, 0}, {c, b, 1}, {c, a, 1}, {"", a, 0}, {c, a, 1}, {"", "", 0}, {c, a, 2}, {c, a, 0}} {
-		wantRewritten(t, target, storagetest.First, step.stored, storagetest.Put(document(k, "doc", int64(i), step.text, step.word), uint64(i+1)))
+		change := storagetest.Put(document(k, "doc", int64(i), step.text, step.word), uint64(i+1))
+		wantRewritten(t, target, storagetest.First, step.stored, change)
 	}
 }
 
