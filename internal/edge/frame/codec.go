@@ -1,8 +1,6 @@
 package frame
 
 import (
-	"encoding/json"
-
 	"google.golang.org/protobuf/proto"
 
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -68,11 +66,7 @@ func (c Codec) Part(requestID string, body []byte) ([]byte, error) {
 	if c != JSON {
 		return proto.Marshal(&edgev1.ServerFrame{Parts: []*edgev1.Part{{RequestId: requestID, Body: body}}})
 	}
-	id, err := json.Marshal(requestID)
-	if err != nil {
-		return nil, err
-	}
-	out := make([]byte, 0, len(id)+len(body)+40)
-	out = append(append(append(out, `{"parts":[{"request_id":`...), id...), `,"body":`...)
+	out := make([]byte, 0, len(requestID)+len(body)+40)
+	out = append(appendString(append(out, `{"parts":[{"request_id":`...), requestID), `,"body":`...)
 	return append(append(out, body...), "}]}"...), nil
 }

@@ -101,6 +101,45 @@ func TestServerFramesMatchGeneratedMessages(t *testing.T) {
 	}
 }
 
+func TestResponsesShareFrame(t *testing.T) {
+	for _, codec := range []frame.Codec{frame.Proto, frame.JSON} {
+		data, _ := codec.AppendResponse(nil, "a\"é", &frame.Response{Body: []byte(`{"body":[1]}`)})
+		data, _ = codec.AppendResponse(data, "b", &frame.Response{Header: []frame.Field{{Name: "body", Value: "\n"}}})
+		want := &edgev1.ServerFrame{Responses: []*edgev1.Response{
+			{RequestId: "a\"é", Outcome: &edgev1.Response_Body{Body: []byte(`{"body":[1]}`)}},
+			{RequestId: "b", Headers: map[string]string{"body": "\n"}},
+		}}
+		if got, err := codec.Server(data); err != nil || !proto.Equal(got, want) {
+			t.Errorf("%v: got %v (%v) from %q", codec, got, err, data)
+		}
+	}
+}
+
+func TestJSONEnvelopeInEverySpelling(t *testing.T) {
+	for text, want := range map[string]string{
+		" {\n\"requestId\" : \"1\" , \"body\" : { \"a\" : [ \"}\\\",:\" , {} ] } , \"accepted\" : true } ": `1 { "a" : [ "}\",:" , {} ] } true`,
+		`{"r\u0065quest_id":"\u0031\\","timeout":null,"headers":{},"accepted":false}`:                      `1\  false`,
+		`{"x":1,"request_id":"1"}`:                       `1 unknown field "x"`,
+		`{"":1,"request_id":"1"}`:                        `1 unknown field ""`,
+		`{"request_id":"1","body":null,"body":{}}`:       `1 field "body" is given twice`,
+		`{"request_id":"1","requestId":"2"}`:             `1 field "requestId" is given twice`,
+		`{"method":1,"request_id":"1"}`:                  `1 method: not a string`,
+		`{"headers":{"a":"b","A":"c"},"request_id":"1"}`: `1 headers: "a" is given twice`,
+		`{"headers":[],"request_id":"1"}`:                `1 headers: not a JSON object`,
+		`{"accepted":"true","request_id":"1"}`:           `1 accepted: neither true nor false`,
+	} {
+		requests, _, err := decode(&frame.Decoder{Codec: frame.JSON}, []byte(`{"requests":[`+text+`], "cancels":[ ]}`))
+		r := requests[0]
+		got := fmt.Sprintf("%s %s %v", r.ID, r.Body, r.Accepted)
+		if err != nil {
+			got = r.ID + " " + err.Error()
+		}
+		if got != want {
+			t.Errorf("%s: got %s, want %s", text, got, want)
+		}
+	}
+}
+
 // A request that repeats the method and the token of the previous one allocates only its ID and its key.
 func TestDecoderReusesRepeatedStrings(t *testing.T) {
 	d := &frame.Decoder{}

@@ -2,355 +2,232 @@ package frame
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"regexp"
-	"strconv"
-	"strings"
-	"unicode/utf16"
-	"unicode/utf8"
+	"slices"
 
 	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// member is a member of a JSON object, with its value unparsed.
-type member struct {
-	name  string
-	value json.RawMessage
+var (
+	frameFields    = fieldsOf(&edgev1.ClientFrame{})
+	envelopeFields = fieldsOf(&edgev1.Envelope{})
+)
+
+// fields maps both names of each field of a message to its number.
+type fields map[string]protowire.Number
+
+func fieldsOf(m proto.Message) fields {
+	out, all := fields{}, m.ProtoReflect().Descriptor().Fields()
+	for i := range all.Len() {
+		fd := all.Get(i)
+		out[fd.TextName()], out[fd.JSONName()] = fd.Number(), fd.Number()
+	}
+	return out
 }
 
-// object splits a JSON object into its members. It rejects duplicate names.
-func object(data []byte) ([]member, error) {
-	if !utf8.Valid(data) {
-		return nil, errors.New("not valid UTF-8")
-	}
-	if !json.Valid(data) { // validate the whole input first
-		var value any
-		return nil, fmt.Errorf("not valid JSON: %w", json.Unmarshal(data, &value))
-	}
-	if err := CheckEscapes(data); err != nil {
-		return nil, err
-	}
-	d := json.NewDecoder(bytes.NewReader(data))
-	if t, err := d.Token(); err != nil || t != json.Delim('{') {
-		return nil, errors.New("not a JSON object")
-	}
-	var out []member
-	seen := map[string]bool{}
-	for d.More() {
-		name, err := d.Token()
-		if err != nil {
-			return nil, err
-		}
-		m := member{name: name.(string)}
-		if seen[m.name] {
-			return nil, fmt.Errorf("field %q is given twice", m.name)
-		}
-		seen[m.name] = true
-		if err := d.Decode(&m.value); err != nil {
-			return nil, err
-		}
-		out = append(out, m)
-	}
-	return out, nil
-}
-
-// CheckEscapes returns an error with the position of the first unpaired surrogate escape, such as a
-// lone \ud800, in otherwise valid JSON. Without this check, protojson would report an unexpected
-// end of input and encoding/json would substitute U+FFFD.
-func CheckEscapes(data []byte) error {
-	unit := func(at int) rune {
-		if at+6 > len(data) || data[at] != '\\' || data[at+1] != 'u' {
-			return 0
-		}
-		n, _ := strconv.ParseUint(string(data[at+2:at+6]), 16, 16)
-		return rune(n) // the value fits in 16 bits
-	}
-	for at := 0; ; {
-		next := bytes.IndexByte(data[at:], '\\')
-		if next < 0 {
-			return nil
-		}
-		at += next
-		switch r := unit(at); {
-		case !utf16.IsSurrogate(r):
-			at += 2
-		case utf16.DecodeRune(r, unit(at+6)) != utf8.RuneError:
-			at += 12
+// each calls set for the members of an object that are not null, and returns the first error. It goes on after one, so
+// that even the rejection of a request has its ID.
+func (f fields) each(object []byte, set func(field protowire.Number, value []byte) error) error {
+	members, first := membersOf(object)
+	var seen uint64
+	for members.next() {
+		switch field := f[string(members.name)]; {
+		case field == 0 && first == nil:
+			first = fmt.Errorf("unknown field %q", members.name)
+		case seen&(1<<field) != 0 && first == nil:
+			first = fmt.Errorf("field %q is given twice", members.name)
 		default:
-			return fmt.Errorf("%s is an unpaired surrogate, not a valid character (at byte %d)", data[at:at+6], at+1)
-		}
-	}
-}
-
-// without removes the named members from a JSON object. It returns the remaining object and the
-// removed values.
-func without(data []byte, names ...string) (rest []byte, taken map[string]json.RawMessage, err error) {
-	members, err := object(data)
-	if err != nil {
-		return nil, nil, err
-	}
-	var b bytes.Buffer
-	b.WriteByte('{')
-	taken = map[string]json.RawMessage{}
-next:
-	for _, m := range members {
-		for _, name := range names {
-			if m.name == name {
-				taken[name] = m.value
-				continue next
+			seen |= 1 << field
+			if string(members.value) == "null" {
+				continue
+			}
+			if err := set(field, members.value); err != nil && first == nil {
+				first = fmt.Errorf("%s: %w", members.name, err)
 			}
 		}
-		if b.Len() > 1 {
-			b.WriteByte(',')
-		}
-		name, err := json.Marshal(m.name)
-		if err != nil {
-			return nil, nil, err
-		}
-		b.Write(name)
-		b.WriteByte(':')
-		b.Write(m.value)
 	}
-	b.WriteByte('}')
-	return b.Bytes(), taken, nil
+	return first
 }
 
-func isNull(raw json.RawMessage) bool { return raw == nil || string(raw) == "null" }
+func splitJSON(requests [][]byte, data []byte) (_ [][]byte, cancels []string, err error) {
+	if err := checkJSON(data); err != nil {
+		return nil, nil, err
+	}
+	err = frameFields.each(data, func(field protowire.Number, value []byte) error {
+		list, err := elementsOf(value)
+		for err == nil && len(requests)+len(cancels) <= MaxItems && list.next() {
+			if field == frameRequests {
+				requests = append(requests, list.value)
+				continue
+			}
+			var id string
+			id, err = stringOf(list.value, "")
+			cancels = append(cancels, id)
+		}
+		return err
+	})
+	return requests, cancels, err
+}
 
-// elements splits a JSON array into its elements.
-func elements(raw json.RawMessage) (out []json.RawMessage, err error) {
-	if isNull(raw) {
-		return nil, nil
+func (d *Decoder) requestFromJSON(data []byte) (r Request, err error) {
+	err = envelopeFields.each(data, func(field protowire.Number, value []byte) (err error) {
+		switch field {
+		case envelopeMethod:
+			r.Method, err = stringOf(value, d.method)
+		case envelopeID:
+			r.ID, err = stringOf(value, "")
+		case envelopeKey:
+			r.Key, err = stringOf(value, "")
+		case envelopeHeaders:
+			r.Header, err = headerFromJSON(value)
+		case envelopeTimeout:
+			var timeout durationpb.Duration
+			if protojson.Unmarshal(value, &timeout) != nil || timeout.AsDuration() <= 0 {
+				return errors.New(`not a duration greater than 0, such as "1.5s"`)
+			}
+			r.Timeout = timeout.AsDuration()
+		case envelopeBody:
+			r.Body = value
+		case envelopeAccepted:
+			r.Accepted = string(value) == "true"
+			if !r.Accepted && string(value) != "false" {
+				return errors.New("neither true nor false")
+			}
+		}
+		return err
+	})
+	d.method = r.Method
+	return r, err
+}
+
+func headerFromJSON(object []byte) (header []Field, _ error) {
+	members, err := membersOf(object)
+	for err == nil && members.next() {
+		f := Field{Name: string(bytes.ToLower(members.name))}
+		f.Value, err = stringOf(members.value, "")
+		switch {
+		case len(header) == maxHeaders:
+			return nil, errHeaders
+		case indexOf(header, f.Name) >= 0:
+			return nil, fmt.Errorf("%q is given twice", f.Name)
+		}
+		header = append(header, f)
 	}
-	if err := json.Unmarshal(raw, &out); err != nil {
-		return nil, errors.New("not a list")
-	}
-	return out, nil
+	return header, err
 }
 
 // EnvelopeFromJSON decodes a single envelope.
 func EnvelopeFromJSON(data []byte) (*edgev1.Envelope, error) {
-	rest, taken, err := without(data, "body")
+	if err := checkJSON(data); err != nil {
+		return nil, err
+	}
+	r, err := new(Decoder).requestFromJSON(data)
 	if err != nil {
 		return nil, err
 	}
-	out := &edgev1.Envelope{}
-	if err := plain(rest, out); err != nil {
-		return nil, err
-	}
-	out.Body = taken["body"]
-	return out, nil
+	r.Body = slices.Clone(r.Body) // the caller may reuse data
+	return r.message(), nil
 }
 
-// splitJSON is Decoder.Split for JSON.
-func splitJSON(data []byte) (requests [][]byte, cancels []string, err error) {
-	rest, taken, err := without(data, "requests")
-	if err != nil {
-		return nil, nil, err
+// appendJSON is AppendResponse for JSON.
+func (r *Response) appendJSON(b []byte, id string, header []Field) ([]byte, error) {
+	if len(b) == 0 {
+		b = append(b, `{"responses":[`...)
+	} else {
+		b = append(b[:len(b)-len("]}")], ',')
 	}
-	f := &edgev1.ClientFrame{}
-	if err := plain(rest, f); err != nil {
-		return nil, nil, err
+	b = appendString(append(b, `{"request_id":`...), id)
+	separator := `,"headers":{`
+	for _, f := range header {
+		b = appendString(append(b, separator...), f.Name)
+		b = appendString(append(b, ':'), f.Value)
+		separator = ","
 	}
-	list, err := elements(taken["requests"])
-	if err != nil {
-		return nil, nil, fmt.Errorf("requests: %w", err)
+	if len(header) > 0 {
+		b = append(b, '}')
 	}
-	for _, raw := range list {
-		requests = append(requests, raw)
+	var err error
+	name, value := `,"body":`, r.Body
+	switch {
+	case r.Status != nil:
+		name = `,"error":`
+		value, err = compactJSON(r.Status.Proto())
+	case r.Pending != nil:
+		name = `,"pending":`
+		value, err = compactJSON(r.Pending)
 	}
-	return requests, f.GetCancels(), nil
+	if len(value) > 0 {
+		b = append(append(b, name...), value...)
+	}
+	return append(b, "}]}"...), err
 }
 
-// requestFromJSON is Decoder.Request for JSON.
-func requestFromJSON(data []byte) (Request, error) {
-	e, err := EnvelopeFromJSON(data)
-	if err != nil {
-		var found struct {
-			ID string `json:"request_id"`
-		}
-		_ = json.Unmarshal(data, &found) // without an ID, the error is still worth sending
-		return Request{ID: found.ID}, err
-	}
-	r := Request{ID: e.GetRequestId(), Method: e.GetMethod(), Key: e.GetIdempotencyKey(), Body: e.GetBody(), Accepted: e.GetAccepted()}
-	if d := e.GetTimeout(); d != nil {
-		r.Timeout = d.AsDuration()
-		if r.Timeout <= 0 {
-			return r, errTimeout
-		}
-	}
-	if len(e.GetHeaders()) > maxHeaders {
-		return r, errHeaders
-	}
-	for name, value := range e.GetHeaders() {
-		r.Header = append(r.Header, Field{strings.ToLower(name), value})
-	}
-	return r, nil
-}
-
-func responseFromJSON(data []byte, out *edgev1.Response) error {
-	rest, taken, err := without(data, "body")
-	if err != nil {
-		return err
-	}
-	if err := lenient(rest, out); err != nil {
-		return err
-	}
-	if body := taken["body"]; body != nil {
-		if out.GetOutcome() != nil {
-			return errors.New("a response with an error or a pending outcome must not have a body")
-		}
-		out.Outcome = &edgev1.Response_Body{Body: body}
-	}
-	return nil
-}
-
-func serverFromJSON(data []byte, out *edgev1.ServerFrame) error {
-	rest, taken, err := without(data, "parts", "responses")
-	if err != nil {
-		return err
-	}
-	if err := lenient(rest, out); err != nil {
-		return err
-	}
-	out.Parts, err = listFromJSON(taken["parts"], partFromJSON)
-	if err != nil {
-		return err
-	}
-	out.Responses, err = listFromJSON(taken["responses"], responseFromJSON)
-	return err
-}
-
-func listFromJSON[M any](data []byte, decode func([]byte, *M) error) (out []*M, err error) {
-	list, err := elements(data)
-	for _, raw := range list {
-		m := new(M)
-		if err := decode(raw, m); err != nil {
-			return nil, err
-		}
-		out = append(out, m)
-	}
-	return out, err
-}
-
-func partFromJSON(data []byte, out *edgev1.Part) error {
-	rest, taken, err := without(data, "body")
-	if err != nil {
-		return err
-	}
-	err = lenient(rest, out)
-	out.Body = taken["body"]
-	return err
-}
-
-var protoPrefix = regexp.MustCompile(`^proto:[\s\x{a0}]*(syntax error )?(\(line \d+:\d+\): )?`)
-
-// plain decodes JSON that contains no inline body into m, and rejects unknown fields. It strips line and
-// column numbers from errors, because the caller may have removed the bodies from the frame and re-encoded the
-// rest, so the numbers would not match the client's input.
-func plain(data []byte, m proto.Message) error {
-	if err := protojson.Unmarshal(data, m); err != nil {
-		return errors.New(strings.ReplaceAll(protoPrefix.ReplaceAllString(err.Error(), ""), "\u00a0", " "))
-	}
-	return nil
-}
-
-func lenient(data []byte, m proto.Message) error {
-	return protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(data, m)
+// compactJSON encodes a message as protojson does, but without its random spaces.
+func compactJSON(m proto.Message) ([]byte, error) {
+	text, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(m)
+	var out bytes.Buffer
+	err = cmp.Or(err, json.Compact(&out, text))
+	return out.Bytes(), err
 }
 
 // toJSON encodes a message whose bodies are already JSON.
 func toJSON(m proto.Message) ([]byte, error) {
-	var b bytes.Buffer
-	if err := writeJSON(&b, m); err != nil {
+	text, err := compactJSON(m)
+	if err != nil {
 		return nil, err
 	}
-	return b.Bytes(), nil
+	var out bytes.Buffer
+	err = json.Compact(&out, replaceBodies(text, func(encoded []byte) (body []byte) {
+		_ = json.Unmarshal(encoded, &body) // cannot fail: protojson has written base64
+		return body
+	}))
+	return out.Bytes(), err
 }
 
-func writeJSON(b *bytes.Buffer, m proto.Message) error {
-	switch m := m.(type) {
-	case *edgev1.Envelope:
-		rest := &edgev1.Envelope{
-			Method: m.GetMethod(), RequestId: m.GetRequestId(), IdempotencyKey: m.GetIdempotencyKey(),
-			Headers: m.GetHeaders(), Timeout: m.GetTimeout(),
-			Accepted: m.GetAccepted(),
-		}
-		return with(b, rest, body(m.GetBody()))
-	case *edgev1.Response:
-		rest := &edgev1.Response{RequestId: m.GetRequestId(), Headers: m.GetHeaders()}
-		switch kind := m.GetOutcome().(type) {
-		case *edgev1.Response_Error, *edgev1.Response_Pending:
-			rest.Outcome = kind
-		}
-		return with(b, rest, body(m.GetBody()))
-	case *edgev1.ClientFrame:
-		return with(b, &edgev1.ClientFrame{Cancels: m.GetCancels()}, list("requests", m.GetRequests()))
-	case *edgev1.ServerFrame:
-		return with(b, &edgev1.ServerFrame{Accepted: m.GetAccepted()}, list("parts", m.GetParts()), list("responses", m.GetResponses()))
-	case *edgev1.Part:
-		return with(b, &edgev1.Part{RequestId: m.GetRequestId()}, body(m.GetBody()))
+func serverFromJSON(data []byte, out *edgev1.ServerFrame) error {
+	if err := checkJSON(data); err != nil {
+		return err
 	}
-	return with(b, m)
+	return protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(replaceBodies(data, func(body []byte) []byte {
+		encoded, _ := json.Marshal(body) // cannot fail for bytes
+		return encoded
+	}), out)
 }
 
-// extra writes a member that protojson cannot encode. It writes nothing if the value is empty.
-type extra func(*bytes.Buffer) error
-
-func body(raw []byte) extra {
-	return func(b *bytes.Buffer) error {
-		if len(raw) == 0 {
-			return nil
-		}
-		startMember(b, "body")
-		return json.Compact(b, raw)
-	}
-}
-
-func list[M proto.Message](name string, items []M) extra {
-	return func(b *bytes.Buffer) error {
-		if len(items) == 0 {
-			return nil
-		}
-		startMember(b, name)
-		separator := byte('[')
-		for _, m := range items {
-			b.WriteByte(separator)
-			if err := writeJSON(b, m); err != nil {
-				return err
-			}
-			separator = ','
-		}
-		return b.WriteByte(']')
-	}
-}
-
-func startMember(b *bytes.Buffer, name string) {
-	if !bytes.HasSuffix(b.Bytes(), []byte("{")) {
-		b.WriteByte(',')
-	}
-	fmt.Fprintf(b, "%q:", name)
-}
-
-// with writes m as a JSON object with further members.
-func with(b *bytes.Buffer, m proto.Message, members ...extra) error {
-	text, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(m)
+// replaceBodies replaces the body of an object, or those of the objects in its lists. A body becomes the last member,
+// and an empty one is left out.
+func replaceBodies(object []byte, replace func([]byte) []byte) []byte {
+	members, err := membersOf(object)
 	if err != nil {
-		return err
+		return object
 	}
-	if err := json.Compact(b, text); err != nil { // protojson randomizes its whitespace
-		return err
-	}
-	b.Truncate(b.Len() - 1) // drop the closing brace
-	for _, write := range members {
-		if err := write(b); err != nil {
-			return err
+	var out [][]byte
+	var body []byte
+	for members.next() {
+		value := members.value
+		if string(members.name) == "body" {
+			body = replace(value)
+			continue
 		}
+		if list, err := elementsOf(value); err == nil {
+			var elements [][]byte
+			for list.next() {
+				elements = append(elements, replaceBodies(list.value, replace))
+			}
+			value = fmt.Appendf(nil, "[%s]", bytes.Join(elements, []byte(",")))
+		}
+		out = append(out, fmt.Appendf(appendString(nil, string(members.name)), ":%s", value))
 	}
-	return b.WriteByte('}')
+	if len(body) > 0 {
+		out = append(out, fmt.Appendf(nil, `"body":%s`, body))
+	}
+	return fmt.Appendf(nil, "{%s}", bytes.Join(out, []byte(",")))
 }

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 const (
@@ -34,6 +35,14 @@ var (
 // Field is a header. Its name is in lower case.
 type Field struct{ Name, Value string }
 
+func mapOf(header []Field) map[string]string {
+	out := make(map[string]string, len(header))
+	for _, f := range header {
+		out[f.Name] = f.Value
+	}
+	return out
+}
+
 // IsRequestHeader reports whether an envelope can set the named header. It can also set credentials.
 func IsRequestHeader(name string) bool {
 	switch name {
@@ -55,6 +64,15 @@ type Request struct {
 	Timeout  time.Duration // 0 if the request has none
 	Body     []byte        // may be part of the frame
 	Accepted bool
+}
+
+func (r *Request) message() *edgev1.Envelope {
+	e := &edgev1.Envelope{Method: r.Method, RequestId: r.ID, IdempotencyKey: r.Key, Body: r.Body, Accepted: r.Accepted}
+	if r.Timeout > 0 {
+		e.Timeout = durationpb.New(r.Timeout)
+	}
+	e.Headers = mapOf(r.Header)
+	return e
 }
 
 // AppendRequest appends a request to a ClientFrame in protobuf. Its timeout must be positive. It ignores Accepted.
@@ -93,7 +111,7 @@ type Decoder struct {
 // Split appends the envelopes of a ClientFrame to requests without decoding them, and returns its cancellations.
 func (d *Decoder) Split(requests [][]byte, data []byte) (_ [][]byte, cancels []string, err error) {
 	if d.Codec == JSON {
-		requests, cancels, err = splitJSON(data)
+		requests, cancels, err = splitJSON(requests, data)
 	} else {
 		requests, cancels, err = splitProto(requests, data)
 	}
@@ -125,7 +143,7 @@ func splitProto(requests [][]byte, data []byte) (_ [][]byte, cancels []string, e
 // Request decodes an envelope that Split has returned. On an error, the result has the request's ID, if that is known.
 func (d *Decoder) Request(data []byte) (r Request, err error) {
 	if d.Codec == JSON {
-		return requestFromJSON(data)
+		return d.requestFromJSON(data)
 	}
 	var scratch [maxHeaders]Field
 	header := scratch[:0]

@@ -29,11 +29,11 @@ type Response struct {
 	Header []Field
 }
 
-// AppendResponse appends a response to a ServerFrame. JSON frames cannot be extended, so b must be empty for them.
+// AppendResponse appends a response to a ServerFrame, which must be empty or come from AppendResponse.
 func (c Codec) AppendResponse(b []byte, id string, r *Response) ([]byte, error) {
 	header := joined(r.Header)
 	if c == JSON {
-		return toJSON(&edgev1.ServerFrame{Responses: []*edgev1.Response{r.message(id, header)}})
+		return r.appendJSON(b, id, header)
 	}
 	w := codec.Writer{Bytes: b}
 	response := w.Begin(frameResponses)
@@ -56,16 +56,14 @@ func (c Codec) AppendResponse(b []byte, id string, r *Response) ([]byte, error) 
 	return w.Bytes, nil
 }
 
-func (r *Response) message(id string, header []Field) *edgev1.Response {
-	out := &edgev1.Response{RequestId: id, Outcome: &edgev1.Response_Body{Body: r.Body}, Headers: map[string]string{}}
+// Message returns the response as a generated message.
+func (r *Response) Message(id string) *edgev1.Response {
+	out := &edgev1.Response{RequestId: id, Outcome: &edgev1.Response_Body{Body: r.Body}, Headers: mapOf(joined(r.Header))}
 	switch {
 	case r.Status != nil:
 		out.Outcome = &edgev1.Response_Error{Error: r.Status.Proto()}
 	case r.Pending != nil:
 		out.Outcome = &edgev1.Response_Pending{Pending: r.Pending}
-	}
-	for _, f := range header {
-		out.Headers[f.Name] = f.Value
 	}
 	return out
 }

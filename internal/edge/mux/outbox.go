@@ -31,6 +31,8 @@ type outgoing struct {
 	data []byte
 	// subscription, if not nil, has sent the frame, which then contains only its part.
 	subscription *Subscription
+	// hasResponses is true if the frame has nothing else, and can therefore take another.
+	hasResponses bool
 }
 
 // respond queues a response, in the last frame if there is room. c.mu must be held.
@@ -40,9 +42,8 @@ func (c *Conn) respond(id string, r *frame.Response) {
 	}
 	o := &c.outbox
 	n := len(o.frames)
-	// Two protobuf frames concatenate to one, which is not so in JSON.
-	if n == 0 || c.cfg.Codec != frame.Proto || o.frames[n-1].subscription != nil || len(o.frames[n-1].data) >= frameBytes {
-		var f outgoing
+	if n == 0 || !o.frames[n-1].hasResponses || len(o.frames[n-1].data) >= frameBytes {
+		f := outgoing{hasResponses: true}
 		if last := len(o.spare) - 1; last >= 0 {
 			f.data = o.spare[last]
 			o.spare = slices.Delete(o.spare, last, last+1)
@@ -115,7 +116,7 @@ func (w *Subscription) Send(ctx context.Context, body []byte) error {
 		return c.end
 	}
 	w.queued = true
-	c.queue(outgoing{data, w})
+	c.queue(outgoing{data: data, subscription: w})
 	return nil
 }
 

@@ -84,8 +84,8 @@ func (m *Method) DecodeJSON(data []byte, in proto.Message) error {
 	if !utf8.Valid(data) {
 		return fmt.Errorf("the body is not valid UTF-8 (at byte %d)", invalidAt(data))
 	}
-	var raw json.RawMessage
-	if err := json.Unmarshal(data, &raw); err != nil {
+	if !json.Valid(data) {
+		err := json.Unmarshal(data, new(json.RawMessage))
 		if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
 			return fmt.Errorf("the body is not valid JSON: %w (at byte %d)", err, syntax.Offset)
 		}

@@ -1,7 +1,9 @@
 package httpapi
 
 import (
+	"bufio"
 	"context"
+	"net"
 	"net/http"
 	"slices"
 	"strings"
@@ -92,7 +94,8 @@ func (c *Sockets) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		fail(w, st)
 		return
 	}
-	ws, err := websocket.Accept(w, r, &websocket.AcceptOptions{
+	raw := &hijacker{ResponseWriter: w}
+	ws, err := websocket.Accept(raw, r, &websocket.AcceptOptions{
 		Subprotocols:       []string{codec.String()},
 		InsecureSkipVerify: true, // checkUpgrade has verified the origin
 		CompressionMode:    websocket.CompressionDisabled,
@@ -102,10 +105,22 @@ func (c *Sockets) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return // Accept has written the error response
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
-	client := &socket{server: c, ws: ws, conn: dispatch.HTTPConn(ctx, "websocket", codec, r, respond),
+	client := &socket{server: c, ws: ws, raw: raw.conn, conn: dispatch.HTTPConn(ctx, "websocket", codec, r, respond),
 		origin: dispatch.HTTPOrigin("websocket", codec, r)}
 	client.conn.Reader = client.conn.Client
 	go c.serve(ctx, cancel, client, leave)
+}
+
+// hijacker remembers the connection that a WebSocket has taken over.
+type hijacker struct {
+	http.ResponseWriter
+	conn net.Conn
+}
+
+// Hijack implements http.Hijacker.
+func (h *hijacker) Hijack() (_ net.Conn, buffers *bufio.ReadWriter, err error) {
+	h.conn, buffers, err = http.NewResponseController(h.ResponseWriter).Hijack()
+	return h.conn, buffers, err
 }
 
 // serve serves a WebSocket until it closes. It runs in a separate goroutine so that net/http can

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"net"
 	"strings"
 	"sync"
 	"time"
@@ -26,6 +27,7 @@ import (
 type socket struct {
 	server        *Sockets
 	ws            *websocket.Conn
+	raw           net.Conn // of ws
 	conn          *dispatch.ConnCtx
 	origin        dispatch.Origin
 	subscriptions sync.WaitGroup
@@ -85,7 +87,7 @@ func (s *socket) kind() websocket.MessageType {
 
 // Read implements mux.Transport.
 func (s *socket) Read() ([]byte, error) {
-	kind, message, err := s.ws.Reader(s.conn.Ctx) // unlike Abort, the context also interrupts a closing handshake
+	kind, message, err := s.ws.Reader(context.Background()) // the library would watch any other context anew for each read
 	if err != nil {
 		return nil, err
 	}
@@ -103,7 +105,10 @@ func (s *socket) Read() ([]byte, error) {
 func (s *socket) Write(data []byte) error { return s.ws.Write(context.Background(), s.kind(), data) }
 
 // Abort implements mux.Transport.
-func (s *socket) Abort() { _ = s.ws.CloseNow() }
+func (s *socket) Abort() {
+	_ = s.raw.Close() // CloseNow would wait for a closing handshake that has begun
+	_ = s.ws.CloseNow()
+}
 
 // Close implements mux.Transport.
 func (s *socket) Close(reason error) {
