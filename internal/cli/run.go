@@ -225,7 +225,8 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 	} else if !f.roles.untilStdinEnds { // a child's parent has published or warned
 		warnUnpublished(cfg, logger)
 	}
-	if err := f.checkExposed(node.Config{Platform: cfg, Roles: roles, Portal: f.portal.config()}); err != nil {
+	errWithoutTokens, err := f.checkExposed(node.Config{Application: app, Platform: cfg, Roles: roles, Portal: f.portal.config()})
+	if err != nil {
 		return err
 	}
 	if f.roles.parentServers {
@@ -301,7 +302,7 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 		node: node.Config{
 			Application: app, Platform: cfg, Roles: roles, Concerns: f.roles.concerns, Targets: f.roles.targets, Portal: f.portal.config(),
 			DevTokens: tokens, Cluster: gossip, Store: edgeStore, SessionTimeout: f.session, Logger: logger,
-			WarnUnauthenticated: f.waivers.unauthenticated, DevelopmentDir: f.developmentDir(),
+			WarnUnauthenticated: f.waivers.unauthenticated, ErrWithoutTokens: errWithoutTokens, DevelopmentDir: f.developmentDir(),
 			Zone: cmp.Or(f.zone, os.Getenv(envZone)),
 		},
 	}

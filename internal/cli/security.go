@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -133,28 +134,41 @@ func (w waivers) args() (args []string) {
 	return args
 }
 
-// checkExposed returns a usage error if a listener lacks a protection, unless that is waived. A proxy can open
-// loopback to everyone without leaving a trace in its requests, so loopback alone does not excuse a lack of
-// authentication. The metrics port is exempt: it serves no data of the application, and every deployment exposes it.
-func (f *runFlags) checkExposed(cfg node.Config) error {
+// checkExposed returns a usage error if a listener lacks a protection, unless that is waived. The metrics port is exempt:
+// it serves no data of the application, and every deployment exposes it.
+//
+// Whether a service issues tokens shows only when an edge opens it. If one might, the lack of authentication is
+// returned as errWithoutTokens instead, for node.Config.
+func (f *runFlags) checkExposed(cfg node.Config) (errWithoutTokens, _ error) {
 	if f.embedded && !node.OnLoopback(f.kafkaAddr) && (!f.waivers.plaintext || !f.waivers.unauthenticated) {
-		return usagef("other machines can reach the broker %s, which has neither TLS nor authentication; "+
+		return nil, usagef("other machines can reach the broker %s, which has neither TLS nor authentication; "+
 			"use a local address such as 127.0.0.1:0, or add --%s and --%s", f.kafkaAddr, plaintextFlag, unauthenticatedFlag)
 	}
-	public := cfg.PublicListeners()
-	if cfg.Unauthenticated() && !f.waivers.unauthenticated {
-		const remedy = "callers are not authenticated; set edge.auth in the platform file, " +
-			"or add --" + unauthenticatedFlag + " to let anyone read and change all data"
-		if len(public) > 0 {
-			return usagef("other machines can reach %s, and %s", strings.Join(public, " and "), remedy)
-		}
-		if !f.waivers.unauthenticatedOnLoopback {
-			return usagef("%s", remedy)
-		}
+	errWithoutTokens = f.checkAuthenticated(cfg)
+	opensServices := cfg.Roles.Edge && f.runner != runnerProcess &&
+		slices.ContainsFunc(cfg.Application.Services, func(s node.Service) bool { return s.Open != nil })
+	if errWithoutTokens != nil && !opensServices {
+		return nil, errWithoutTokens
 	}
-	if len(public) > 0 && !cfg.Platform.Encrypts() && !f.waivers.plaintext {
-		return usagef("other machines can reach %s, and connections are not encrypted; "+
+	if public := cfg.PublicListeners(); len(public) > 0 && !cfg.Platform.Encrypts() && !f.waivers.plaintext {
+		return nil, usagef("other machines can reach %s, and connections are not encrypted; "+
 			"set edge.tls in the platform file, or add --%s if a proxy provides TLS", strings.Join(public, " and "), plaintextFlag)
+	}
+	return errWithoutTokens, nil
+}
+
+// checkAuthenticated returns a usage error if the platform file has no authentication, unless that is waived. A proxy can
+// open loopback to everyone without leaving a trace in its requests, so loopback alone is no excuse.
+func (f *runFlags) checkAuthenticated(cfg node.Config) error {
+	const remedy = "callers are not authenticated; set edge.auth in the platform file, " +
+		"or add --" + unauthenticatedFlag + " to let anyone read and change all data"
+	switch public := cfg.PublicListeners(); {
+	case !cfg.Unauthenticated() || f.waivers.unauthenticated:
+		return nil
+	case len(public) > 0:
+		return usagef("other machines can reach %s, and %s", strings.Join(public, " and "), remedy)
+	case !f.waivers.unauthenticatedOnLoopback:
+		return usagef("%s", remedy)
 	}
 	return nil
 }

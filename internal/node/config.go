@@ -44,6 +44,8 @@ type Config struct {
 	Roles    Roles
 	// WarnUnauthenticated makes it a problem in the node's status if its callers are not authenticated.
 	WarnUnauthenticated bool
+	// ErrWithoutTokens, if not nil, is the error of New unless the services' own tokens make the edge authenticate.
+	ErrWithoutTokens error
 	// Concerns names the Concerns that the node's processor and change handlers serve. Their index
 	// Concerns are included. Empty means all. A storage worker always writes
 	// all Concerns.

@@ -71,7 +71,7 @@ func (e *edgeRole) open() (err error) {
 	cfg.DevelopmentDir = e.cfg.DevelopmentDir
 	cfg.Frontend = app.Frontend
 	cfg.Wrap = app.Wrap
-	cfg.Runner = serviceRunner{&e.runner, e.database}
+	cfg.Runner = serviceRunner{&e.runner, e.database, e.reader}
 	cfg.Reader, cfg.Reads, cfg.Members = e.reader, e.reads, e.members
 	if e.cfg.Platform.GetEdge().GetLeasedReads() {
 		cfg.Direct = e.reads.ReadDirectly
@@ -218,6 +218,7 @@ func newEdgeID() uint64 {
 type serviceRunner struct {
 	*submit.Runner
 	database *query.Database
+	reader   *reads.Reader
 }
 
 // Read implements postgres.Reader.

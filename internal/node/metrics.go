@@ -42,7 +42,7 @@ func (n *Node) otherProblems() (problems []*rkcyv1.Problem) {
 	for _, c := range n.certificates {
 		problems = append(problems, c.problems(time.Now())...)
 	}
-	if n.cfg.WarnUnauthenticated && n.cfg.Unauthenticated() {
+	if n.cfg.WarnUnauthenticated && n.cfg.Unauthenticated() && !n.security.onlyTokens {
 		p := health.Unauthenticated.New("callers are not authenticated, so anyone who connects may read and change all data",
 			"set edge.auth in the platform file, and restart that process without --allow-unauthenticated")
 		p.SinceMs = quantity.FloorUnixMs(n.created)

@@ -67,6 +67,10 @@ func New(cfg Config) (*Node, error) {
 		n.edge = &edgeRole{process: p, api: api, security: n.security, processors: &n.processors}
 		api.callers = n.edge.callers
 		err = n.edge.open()
+		n.security.onlyTokens = err == nil && n.edge.server.HasOnlyTokens()
+	}
+	if err == nil && !n.security.onlyTokens {
+		err = cfg.ErrWithoutTokens
 	}
 	if err != nil {
 		n.close()

@@ -32,7 +32,7 @@ func (n *Node) openPeers(ctx context.Context, names topology.Names) error {
 	}
 	self := peers.Identity{
 		ID: n.id, Platform: n.cfg.platformName(), TopicID: topicID,
-		Roles: n.cfg.Roles.names(), RequireCert: n.cfg.Platform.Authenticates(),
+		Roles: n.cfg.Roles.names(), RequireCert: n.cfg.Platform.Authenticates() || n.security.onlyTokens,
 	}
 	if n.cfg.Roles.Edge || n.cfg.Roles.Processor { // the other roles accept no calls from peers
 		self.Handler = tunnelHandler{&n.processors}

@@ -23,6 +23,8 @@ type Security struct {
 	auth *auth.Authenticator // nil if the platform file configures no authentication
 	dev  *devtoken.Issuer    // nil if the edge accepts no development tokens
 	tls  reload.TLSFiles
+	// onlyTokens is true if nothing but the application's own tokens identifies callers, so that nobody is staff.
+	onlyTokens bool
 }
 
 // OpenSecurity creates the authenticator that f configures, if any. dev, if not nil, is the issuer of
@@ -51,6 +53,9 @@ func OpenSecurity(f *platformv1.File, dev *devtoken.Issuer, now func() time.Time
 func (s Security) Apply(c server.Config) server.Config {
 	if s.auth != nil {
 		c.Authenticator = s.auth
+	}
+	if s.onlyTokens {
+		c.Authenticator = dispatch.NoStaff{}
 	}
 	c.TLSFiles = s.tls
 	return c

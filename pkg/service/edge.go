@@ -45,18 +45,24 @@ type Opened struct {
 	Ready <-chan struct{}
 }
 
-// Tokens describes bearer tokens that the application issues itself. They identify end users, never staff, so the edge
-// must also have an authenticator, and the portal does not accept them.
+// Tokens describes tokens that the application issues itself. They identify end users, never staff. If the edge has no
+// other authentication, the portal and the admin API therefore refuse everyone.
 type Tokens struct {
 	// Issuer qualifies the names of the users: with the issuer "game", the subject "1001" is the user "game|1001". It must
 	// differ from the names of all other issuers, and must never change.
 	Issuer string
-	// Prefix is how each of these tokens begins. The edge passes all such tokens to Verify, and no others.
+	// Prefix is how each of these bearer tokens begins. The edge passes all such tokens to Verify, and no others. It may be
+	// empty if only cookies carry the tokens.
 	Prefix string
-	// Verify returns whom a token identifies, and when it expires by Host.Now. It returns errcode.Unauthenticated for a
-	// token that is not valid, and errcode.Unavailable if it cannot tell.
+	// Cookies names the cookies whose values are such tokens. The first that an HTTP request has identifies its caller,
+	// unless it has a bearer token or an API key. The edge ignores the cookies of a request from a page whose origin is
+	// neither its own nor listed by name as allowed. An invalid cookie counts as none, so that its user can log in again.
+	Cookies []string
+	// Verify returns whom a token identifies, and when it expires by Host.Now. It returns errcode.Unauthenticated or
+	// errcode.NotFound for a token that is not valid, and errcode.Unavailable if it cannot tell.
 	//
 	// It is called concurrently for each request, and every two seconds for each open stream or WebSocket, which ends
-	// once its token is no longer valid. It must therefore be cheap, and must not wait after ctx is done.
+	// once its token is no longer valid. It must therefore be cheap, and must not wait after ctx is done. With this ctx,
+	// Host.Runner reads a single instance directly from its owner, without a transaction.
 	Verify func(ctx context.Context, token string) (subject string, expires time.Time, err error)
 }

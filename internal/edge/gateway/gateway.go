@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/grpcapi"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/httpapi"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -266,6 +267,11 @@ func (s *Gateway) SetAuditor(audit dispatch.Auditor) { s.calls.SetAuditor(audit)
 // OpenQuery starts a live query for a stream of this gateway.
 func (s *Gateway) OpenQuery(ctx context.Context, in *edgev1.SubscribeQueryRequest) (*dispatch.Query, error) {
 	return s.calls.OpenQuery(ctx, in)
+}
+
+// Follow runs a live query for a method or a route of this gateway.
+func (s *Gateway) Follow(ctx context.Context, step txn.Step, yield func(*txn.Result, error) bool) {
+	s.calls.Follow(ctx, step, yield)
 }
 
 // Traffic returns the counters of the finished calls.

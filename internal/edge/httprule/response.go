@@ -22,9 +22,9 @@ import (
 )
 
 // An application can choose only among these statuses. Any other would tell a client or a proxy to retry, to sign in again
-// or to go elsewhere, or has a meaning that the edge gives it, such as 202 and 412.
+// or to go elsewhere, or has a meaning that the edge gives it, such as 304 and 412.
 var (
-	successStatuses = []int{200, 201, 204}
+	successStatuses = []int{200, 201, 202, 204}
 	errorStatuses   = []int{400, 402, 403, 404, 406, 409, 410, 415, 422, 423, 424, 428, 451}
 )
 
@@ -45,8 +45,8 @@ var reservedHeader = regexp.MustCompile(`^(` + strings.Join([]string{
 	`x-content-type-options|x-http-code|(rkcy|grpc|connect|access-control)-.*|.*-bin`,
 	// They control a proxy.
 	`(proxy|x-accel)-.*|x-sendfile`, sharedCacheHeaders,
-	// They affect the whole site. Scripts could also read a cookie in the metadata of other protocols.
-	`set-cookie|strict-transport-security|alt-svc|clear-site-data`,
+	// They affect the whole site.
+	`strict-transport-security|alt-svc|clear-site-data`,
 }, "|") + `)$`)
 
 var (
@@ -157,6 +157,8 @@ func parseHeader(line string, output protoreflect.MessageDescriptor) (Header, er
 	switch {
 	case !headerName.MatchString(name) || !headerValue.MatchString(value):
 		return h, errors.New(`write it as "Name: value" or "Name", in printable ASCII`)
+	case h.Name == "Set-Cookie":
+		return h, errors.New("a method cannot set Set-Cookie; call edge.SetCookie in a hand-written method")
 	case reservedHeader.MatchString(strings.ToLower(name)):
 		return h, fmt.Errorf("a method cannot set %s; serve the path with a route if you need it", h.Name)
 	case strings.ContainsAny(variable.ReplaceAllString(value, ""), "{}"):

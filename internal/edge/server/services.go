@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 )
 
@@ -56,16 +57,22 @@ func (s *Server) AwaitServices(ctx context.Context) bool {
 func (s *Server) addTokens(t service.Tokens) error {
 	sameName := func(other service.Tokens) bool { return other.Issuer == t.Issuer }
 	switch {
-	case t.Issuer == "" || strings.Contains(t.Issuer, "|") || t.Prefix == "" || t.Verify == nil:
-		return errors.New("they need an Issuer without \"|\", a Prefix and a Verify function")
-	case s.cfg.Authenticator == nil: // everyone would have full access, with or without a token
-		return errors.New("the edge does not authenticate its callers; create an API key for staff with \"platform key\", " +
-			"and set edge.auth.keys in the platform file")
+	case t.Issuer == "" || strings.Contains(t.Issuer, "|") || t.Prefix == "" && len(t.Cookies) == 0 || t.Verify == nil:
+		return errors.New("they need an Issuer without \"|\", a Prefix or Cookies, and a Verify function")
 	case slices.Contains(s.cfg.IssuerNames, t.Issuer) || slices.ContainsFunc(s.cfg.Tokens, sameName):
 		return errors.New("another issuer has that name, so their users would not be distinct")
 	}
 	s.cfg.Tokens = append(s.cfg.Tokens, t)
-	return nil
+	if s.cfg.Authenticator == nil { // otherwise everyone would have full access, with or without a token
+		s.cfg.Authenticator = dispatch.NoStaff{}
+	}
+	return s.cfg.validateCluster() // it depends on the Authenticator
+}
+
+// HasOnlyTokens reports whether nothing but the tokens of its services identifies the server's callers.
+func (s *Server) HasOnlyTokens() bool {
+	_, only := s.cfg.Authenticator.(dispatch.NoStaff)
+	return only
 }
 
 // startBackground starts the background work of the services. It outlasts ctx, because the requests that are draining may

@@ -12,7 +12,7 @@ const httpHeader = header + `import "rkcy/edge/v1/options.proto"; import "google
 func TestInvalidHTTPResponsesAreRejected(t *testing.T) {
 	const path = `option (google.api.http).post = "/a";`
 	for _, c := range []struct{ response, others, want string }{
-		{`status: 202`, path, "a success cannot have the status 202"},
+		{`status: 206`, path, "a success cannot have the status 206"},
 		{`status: 307`, path, "a success cannot have the status 307"},
 		{`errors: {not_found: 200}`, path, "NOT_FOUND cannot have the status 200"},
 		{`errors: {failed_precondition: 503}`, path, "FAILED_PRECONDITION cannot have the status 503"},

@@ -124,6 +124,8 @@ type Credentials struct {
 	Authorization []string
 	// APIKey holds the values of the x-api-key header.
 	APIKey []string
+	// Cookie holds the values of the Cookie header of an HTTP request, unless a page of another origin has caused it.
+	Cookie []string
 	// Certificate is the connection's verified client certificate, or nil.
 	Certificate *x509.Certificate
 }

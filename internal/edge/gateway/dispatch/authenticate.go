@@ -125,7 +125,8 @@ func (c *Client) attach(ctx context.Context) context.Context {
 // identify returns the client that has presented the given credentials from the given address.
 func (i *Identity) identify(ctx context.Context, presented auth.Credentials, from string) (*Client, error) {
 	p, err := i.Authenticate(ctx, presented)
-	// Wrong credentials never make an anonymous user, or a user whose token has expired would silently see less.
+	// Wrong credentials never make an anonymous user, or a user whose token has expired would silently see less. A cookie
+	// is the exception, because a page cannot remove it, and its user could never log in again.
 	anonymous := len(presented.Authorization)+len(presented.APIKey) == 0
 	switch {
 	case i.AdmitsAnonymous && anonymous && txn.CodeOf(err) == errcode.Unauthenticated:
@@ -291,12 +292,14 @@ func leaf(chains [][]*x509.Certificate) *x509.Certificate {
 }
 
 // Authenticated returns r with the caller's principal in its context. Authorization happens later,
-// when the method is called.
-func (i *Identity) Authenticated(r *http.Request) (*http.Request, *status.Status) {
+// when the method is called. cookie is auth.Credentials.Cookie.
+func (i *Identity) Authenticated(r *http.Request, cookie []string) (*http.Request, *status.Status) {
 	if i.Authenticator == nil {
 		return r, nil
 	}
-	c, err := i.identify(r.Context(), httpCredentials(r), r.RemoteAddr)
+	presented := httpCredentials(r)
+	presented.Cookie = cookie
+	c, err := i.identify(r.Context(), presented, r.RemoteAddr)
 	if err != nil {
 		return nil, i.errorMapper.WithoutNotes(i.errorMapper.ClientStatus(r.Context(), r.URL.Path, err))
 	}

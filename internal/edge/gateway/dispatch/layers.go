@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
+
+	"google.golang.org/grpc/peer"
 )
 
 // This file provides the three layers of context that package edge describes. Only the application's code can ask for
@@ -26,6 +28,17 @@ type Layers struct {
 	Connection, Message, Request *Layer
 
 	tunneled bool // another edge has made the call
+	conn     *ConnCtx
+	client   *Client
+}
+
+// clientContext returns a context that has the client of the call and its address, but nothing else of the call.
+func (l Layers) clientContext() context.Context {
+	ctx := l.client.attach(l.conn.Ctx)
+	if l.conn.peer != nil {
+		ctx = peer.NewContext(ctx, l.conn.peer)
+	}
+	return ctx
 }
 
 type layersKey struct{}
@@ -38,7 +51,7 @@ func LayersFrom(ctx context.Context) Layers {
 
 // WithLayers adds the layers of r to its context, which must end with the call.
 func (c *Invoker) WithLayers(ctx context.Context, r *RequestCtx) context.Context {
-	layers := Layers{Server: c.server, Request: &Layer{Lifetime: ctx}, tunneled: r.Conn.tunneled}
+	layers := Layers{Server: c.server, Request: &Layer{Lifetime: ctx}, tunneled: r.Conn.tunneled, conn: r.Conn, client: r.Client}
 	if r.message != nil {
 		layers.Message = &r.message.Layer
 	} else {

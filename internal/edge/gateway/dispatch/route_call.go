@@ -205,6 +205,12 @@ func (c *RouteCall) beginResponse(ctx context.Context) error {
 	if err := checkResponse(ctx, nil); err != nil {
 		return err
 	}
+	if IsEventStream(c.ResponseHeader.Get("Content-Type")) {
+		c.ResponseHeader.Set("X-Accel-Buffering", "no") // stop proxies from buffering the stream
+		if err := c.Transfer.becomeSubscription(ctx); err != nil {
+			return c.Transfer.fail(err)
+		}
+	}
 	var returned []Field
 	if call, ok := grpc.ServerTransportStreamFromContext(ctx).(transportStream); ok {
 		call.r.mu.Lock()

@@ -45,6 +45,11 @@ type TransferConfig struct {
 	Check func() error
 	// SlowHolders has the capacity SlowHolders, and is shared by all transfers.
 	SlowHolders chan struct{}
+	// Request is the reservation of the HTTP request. Subscription is an empty one for the same caller, which can replace it.
+	Request      *admission.Reservation
+	Subscription admission.Reservation
+	// Draining is closed when the edge stops.
+	Draining <-chan struct{}
 }
 
 // Transfer moves the bytes of a route that streams. Such a call has no deadline. It ends instead when it falls behind
@@ -60,6 +65,10 @@ type Transfer struct {
 	pay func(n int) error
 	// using is held for reading during I/O. The handler may outlast its request, and must then not reach the connection.
 	using sync.RWMutex
+	// writing keeps heartbeats apart from the handler's writes, and guards the next two fields.
+	writing sync.Mutex
+	// takesComment is true if a stream of events has begun, and is not in the middle of a line.
+	takesComment, inLine bool
 
 	mu  sync.Mutex
 	err error
@@ -70,6 +79,8 @@ type Transfer struct {
 	deadline time.Time
 	received int
 	memory   admission.Reservation
+	// sendsEvents is set by becomeSubscription, before the first write.
+	sendsEvents bool
 	// queries counts the connections to the database that the handler holds. waited is its time in I/O meanwhile.
 	queries      int
 	waited       time.Duration
@@ -188,6 +199,16 @@ func (t *Transfer) begin(sendHeader func()) error {
 }
 
 func (t *Transfer) write(p []byte, flush bool) error {
+	t.writing.Lock()
+	defer t.writing.Unlock()
+	if len(p) > 0 {
+		t.inLine = p[len(p)-1] != '\n'
+	}
+	t.takesComment = t.sendsEvents && !t.inLine
+	return t.send(p, flush)
+}
+
+func (t *Transfer) send(p []byte, flush bool) error {
 	return t.use(func() (int, error) {
 		n, err := t.cfg.Writer.Write(p)
 		if err == nil && flush {
@@ -233,6 +254,9 @@ func (t *Transfer) extend(n int) {
 		return
 	}
 	left := min(time.Until(t.deadline)+time.Duration(n)*time.Second/minRate, t.cfg.Timeout)
+	if t.sendsEvents && n > 0 {
+		left = t.cfg.Timeout
+	}
 	t.deadline = time.Now().Add(left)
 	t.watchdog.Reset(left)
 	_ = t.control.SetWriteDeadline(t.deadline.Add(WriteGrace))
@@ -324,6 +348,7 @@ func (t *Transfer) Close() (sending, receiving bool) {
 	t.cancel(nil)
 	t.watchdog.Stop()
 	t.memory.Release()
+	t.cfg.Subscription.Release()
 	return t.sending, t.receiving
 }
 

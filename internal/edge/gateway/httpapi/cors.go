@@ -31,6 +31,8 @@ type Origins struct {
 	// Hosts lists the names that are accepted in the Host header in addition to local host names such as
 	// localhost.
 	Hosts []string
+	// Cookies is set if a cookie can identify a caller.
+	Cookies bool
 }
 
 // crossOrigin adds CORS support for the allowed origins. It also rejects unsafe methods from all
@@ -59,21 +61,45 @@ func (o *Origins) share(next http.Handler) http.Handler {
 		AllowedHeaders: []string{"*"}, // a method may read any header
 		ExposedHeaders: slices.Concat(slices.Sorted(maps.Values(dispatch.ReturnedHeaders)),
 			[]string{"Retry-After", dispatch.RateLimitHeader, dispatch.RatePolicyHeader}, connectResponseHeaders),
-		MaxAge: int(preflightAge.Seconds()),
+		MaxAge:           int(preflightAge.Seconds()),
+		AllowCredentials: o.Cookies && !slices.Contains(o.Pages, "*"),
 	}).Handler(next)
 }
 
 // allowed reports whether a request's Origin header is acceptable. Clients other than browsers send
 // none, and are always allowed.
 func (o *Origins) allowed(origin, host string) bool {
-	if origin == "" {
-		return true
-	}
-	if slices.Contains(o.Pages, "*") || slices.ContainsFunc(o.Pages, func(a string) bool { return strings.EqualFold(a, origin) }) {
-		return true
-	}
+	return origin == "" || slices.Contains(o.Pages, "*") || o.isListed(origin) || hasHost(origin, host)
+}
+
+func (o *Origins) isListed(origin string) bool {
+	return origin != "*" && slices.ContainsFunc(o.Pages, func(a string) bool { return strings.EqualFold(a, origin) })
+}
+
+func hasHost(origin, host string) bool {
 	u, err := url.Parse(origin)
 	return err == nil && u.Host != "" && strings.EqualFold(u.Host, host)
+}
+
+// cookiesOf returns the Cookie header of r if it shows the will of its user. A browser also adds it to the requests that
+// another site causes. So "*" does not count here, and neither does the method: an existing API may write in a GET.
+func (o *Origins) cookiesOf(r *http.Request) []string {
+	cookie := r.Header["Cookie"]
+	if cookie == nil {
+		return nil
+	}
+	origin := r.Header.Get("Origin")
+	var isOwn bool
+	switch r.Header.Get("Sec-Fetch-Site") {
+	case "same-origin", "none":
+		isOwn = true
+	case "": // it is no browser, or the request is a WebSocket's handshake, or lacks TLS
+		isOwn = origin == "" || hasHost(origin, r.Host)
+	}
+	if isOwn || o.isListed(origin) {
+		return cookie
+	}
+	return nil
 }
 
 // AllowedHosts returns the host names in Hosts, HTTPAddr and AllowedOrigins.

@@ -113,6 +113,9 @@ type received struct {
 	// rest is the part of a streamed body that follows, or nil.
 	rest    io.Reader
 	timeout time.Duration // timeout for the method call
+	client  *dispatch.Client
+	// reservation has admitted the request.
+	reservation *admission.Reservation
 }
 
 // bounded is like boundedRaw for a request that the edge will decode.
@@ -136,7 +139,8 @@ func (g *Handler) bounded(w http.ResponseWriter, r *http.Request, next func(rece
 // then calls the next handler. Nothing is read for a request that is refused. If maxStreamed is not 0, it is the limit
 // of a streamed body, of which only the beginning is read.
 func (g *Handler) boundedRaw(w http.ResponseWriter, r *http.Request, maxStreamed int64, next func(received)) {
-	who := dispatch.ClientOf(r.Context(), r.RemoteAddr).Account
+	client := dispatch.ClientOf(r.Context(), r.RemoteAddr)
+	who := client.Account
 	reservation, st := g.Admission.Reserve(who, admission.Cost{admission.Requests: 1})
 	g.Admission.DescribeLimits(w.Header(), who, st == g.Admission.Full(admission.Requests))
 	if st != nil {
@@ -167,7 +171,7 @@ func (g *Handler) boundedRaw(w http.ResponseWriter, r *http.Request, maxStreamed
 		return
 	}
 	_ = control.SetReadDeadline(time.Time{})
-	next(received{body, rest, timeout})
+	next(received{body, rest, timeout, client, &reservation})
 }
 
 // respondEarly calls respond for a request whose body has not been read to its end, and then drains that body. A client
@@ -300,12 +304,12 @@ func recorderOf(w http.ResponseWriter) *dispatch.Recorder {
 }
 
 // authenticating rejects unauthenticated requests before their body is read.
-func authenticating(i *dispatch.Identity, next http.Handler) http.Handler {
+func (o *Origins) authenticating(i *dispatch.Identity, next http.Handler) http.Handler {
 	if i.Authenticator == nil {
 		return next
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		r, st := i.Authenticated(r)
+		r, st := i.Authenticated(r, o.cookiesOf(r))
 		if st != nil {
 			fail(w, st)
 			return

@@ -5,12 +5,7 @@ import (
 	"errors"
 	"net/http"
 
-	"google.golang.org/grpc/status"
-
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
-	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 type errorWriterKey struct{}
@@ -23,11 +18,6 @@ func WithErrorWriter(ctx context.Context, write dispatch.ErrorWriter) context.Co
 func errorWriterOf(ctx context.Context) dispatch.ErrorWriter {
 	write, _ := ctx.Value(errorWriterKey{}).(dispatch.ErrorWriter)
 	return write
-}
-
-// errorOf returns a status, which must be safe to send to the client, in the form that an ErrorWriter takes.
-func errorOf(st *status.Status) *txn.Error {
-	return &txn.Error{Code: rpcstatus.TxnCode(st.Code()), Message: st.Message(), Details: outcome.Info(st).GetMetadata()}
 }
 
 type connWriterKey struct{}

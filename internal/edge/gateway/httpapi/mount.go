@@ -86,7 +86,7 @@ func (g *Handler) handlerOf(route dispatch.Route) http.Handler {
 	}
 	identity := *g.Identity
 	identity.AdmitsAnonymous = route.Anonymous
-	return origins.requireLocalHost(origins.crossOrigin(authenticating(&identity, serve)))
+	return origins.requireLocalHost(origins.crossOrigin(origins.authenticating(&identity, serve)))
 }
 
 // exposeAll lets a page read every header of a route's response, because a route does not declare its own.

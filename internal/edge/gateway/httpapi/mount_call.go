@@ -20,14 +20,16 @@ import (
 
 // serveRoute calls a route with a request that boundedRaw has admitted.
 func (g *Handler) serveRoute(w http.ResponseWriter, r *http.Request, m *dispatch.Method, route *dispatch.Route, in received) {
+	ctx, cookies := g.withCookies(r.Context())
+	r = r.WithContext(ctx)
 	// The handler may outlast this function, so it must not share the headers of w.
 	c := &dispatch.RouteCall{Route: route, Request: r, Body: in.body, Preset: w.Header().Clone(), MaxResponse: g.Memory.MaxResponse}
-	c.SendHeader = func(returned []dispatch.Field) { sendRouteHeader(w, r, c, returned) }
+	c.SendHeader = func(returned []dispatch.Field) { g.sendRouteHeader(w, c, returned, cookies) }
 	if m.Transfers {
 		g.serveTransfer(w, r, m, c, in)
 		return
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), in.timeout)
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	respondToRoute(w, c, g.callRoute(ctx, m, c))
 }
@@ -41,7 +43,10 @@ func (g *Handler) serveTransfer(w http.ResponseWriter, r *http.Request, m *dispa
 	}
 	ctx, stop := g.Identity.WhileValid(r.Context())
 	defer stop()
-	cfg := dispatch.TransferConfig{Writer: w, Rest: in.rest, Timeout: in.timeout, SlowHolders: g.slowHolders}
+	cfg := dispatch.TransferConfig{
+		Writer: w, Rest: in.rest, Timeout: in.timeout, SlowHolders: g.slowHolders,
+		Request: in.reservation, Subscription: g.Admission.Empty(in.client.Account), Draining: g.sockets.Draining,
+	}
 	if check, caller := g.Config.CheckCall, access.CallerFrom(ctx); check != nil {
 		cfg.Check = func() error { return check(caller, m.Name) }
 	}
@@ -87,14 +92,14 @@ func respondToRoute(w http.ResponseWriter, c *dispatch.RouteCall, call *dispatch
 	}
 }
 
-func sendRouteHeader(w http.ResponseWriter, r *http.Request, c *dispatch.RouteCall, returned []dispatch.Field) {
+func (g *Handler) sendRouteHeader(w http.ResponseWriter, c *dispatch.RouteCall, returned []dispatch.Field, cookies *cookies) {
 	h := w.Header()
 	if c.ResponseHeader != nil { // otherwise an interceptor has responded in the handler's place
 		closes := h.Get("Connection") == "close"
 		clear(h)
 		for name, values := range c.ResponseHeader {
-			if http.CanonicalHeaderKey(name) == "Cache-Control" { // limitCaching must find it in any spelling
-				name = "Cache-Control"
+			if usual := http.CanonicalHeaderKey(name); usual == "Cache-Control" || usual == "Set-Cookie" {
+				name = usual // limitCaching must find it in any spelling
 			}
 			h[name] = append(h[name], values...)
 		}
@@ -103,7 +108,10 @@ func sendRouteHeader(w http.ResponseWriter, r *http.Request, c *dispatch.RouteCa
 		}
 	}
 	setReturned(h, returned)
-	limitCaching(h, r)
+	if c.Code < http.StatusBadRequest {
+		cookies.addTo(h)
+	}
+	g.limitCaching(h, c.Request)
 	w.WriteHeader(cmp.Or(c.Code, http.StatusOK))
 }
 

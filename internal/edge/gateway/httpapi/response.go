@@ -117,15 +117,19 @@ func (g *Handler) setOwnHeaders(to http.Header, r *http.Request, m *dispatch.Met
 			to.Set(exposeHeaders, exposed+", "+h.Name)
 		}
 	}
-	limitCaching(to, r)
+	g.limitCaching(to, r)
 }
 
 const exposeHeaders = "Access-Control-Expose-Headers"
 
 // limitCaching keeps a cache from passing the response for r to another caller, who may be allowed to see less or more.
-func limitCaching(h http.Header, r *http.Request) {
+func (g *Handler) limitCaching(h http.Header, r *http.Request) {
 	p, identified := auth.PrincipalFrom(r.Context())
 	private := identified && p.Kind != auth.KindAnonymous
+	if h["Set-Cookie"] != nil { // a cache would hand out the cookie with the response
+		private = true
+		h.Set("Cache-Control", "no-store")
+	}
 	policy := strings.Join(h.Values("Cache-Control"), ",") // a route can have several
 	cacheable := policy != ""
 	for name := range h {
@@ -139,6 +143,9 @@ func limitCaching(h http.Header, r *http.Request) {
 	}
 	if cacheable {
 		h.Add("Vary", "Authorization, X-Api-Key")
+	}
+	if cacheable && g.sockets.Origins.Cookies {
+		h.Add("Vary", "Cookie")
 	}
 	if policy == "" {
 		if h.Get("Etag") != "" {

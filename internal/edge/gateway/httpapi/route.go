@@ -45,12 +45,13 @@ type Handler struct {
 // NewHandler returns the HTTP handler. All methods must already be registered.
 func NewHandler(c *dispatch.Calls, s *Sockets, services []dispatch.Service, document func() []byte, serving func() bool) (*Handler, error) {
 	g := &Handler{Calls: c, sockets: s, serving: serving, openapi: document, slowHolders: make(chan struct{}, dispatch.SlowHolders)}
+	s.Origins.Cookies = c.Config.AcceptsCookies()
 	var err error
 	g.mux, err = g.newMux()
 	if err != nil {
 		return nil, err
 	}
-	g.api = g.withFrontend(s.Origins.crossOrigin(authenticating(c.Identity, http.HandlerFunc(g.serveAPI))))
+	g.api = g.withFrontend(s.Origins.crossOrigin(s.Origins.authenticating(c.Identity, http.HandlerFunc(g.serveAPI))))
 	g.connect = newConnectServer(g)
 	clock := s.Origins.crossOrigin(Clock{Now: c.Config.Clock}.handler())
 	g.builtins = map[string]http.HandlerFunc{
@@ -183,6 +184,7 @@ func (g *Handler) serveMethod(
 ) {
 	ctx, cancel := context.WithTimeout(r.Context(), in.timeout)
 	defer cancel()
+	ctx, cookies := g.withCookies(ctx)
 	call := g.ServeWeb(ctx, r, m, frame.JSON, in.body, decode)
 	set := dispatch.ToMetadata(call.ResponseHeader)
 	dispatch.SetReturned(w.Header(), set)
@@ -208,6 +210,7 @@ func (g *Handler) serveMethod(
 		fail(w, rpcstatus.New(codes.Internal, "", nil, "internal error"))
 		return
 	}
+	cookies.addTo(w.Header())
 	g.setOwnHeaders(w.Header(), r, m, set, call.Response)
 	if code := g.successStatus(m, set); code == http.StatusNoContent {
 		w.WriteHeader(code)
@@ -278,7 +281,7 @@ func writeStatus(w http.ResponseWriter, code int, st *status.Status) {
 		w.Header().Set("WWW-Authenticate", "Bearer")
 	}
 	if app, ok := w.(*appWriter); ok && app.writeError != nil {
-		app.writeError(w, code, errorOf(st))
+		app.writeError(w, code, dispatch.ErrorOf(st))
 		return
 	}
 	body, err := protojson.Marshal(st.Proto())

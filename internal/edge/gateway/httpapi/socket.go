@@ -85,7 +85,7 @@ func (c *Sockets) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		writeStatus(w, code, st)
 		return
 	}
-	if r, st = c.Identity.Authenticated(r); st != nil {
+	if r, st = c.Identity.Authenticated(r, c.Origins.cookiesOf(r)); st != nil {
 		fail(w, st)
 		return
 	}

@@ -211,7 +211,7 @@ func (x *MethodOptions) GetMaxRequestBytes() uint32 {
 // HttpResponse shapes the HTTP response of a method. gRPC, Connect and WebSockets are not affected.
 type HttpResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Status of a success: 200, 201, or 204, which omits the body. Default: 200.
+	// Status of a success: 200, 201, 202, or 204, which omits the body. Default: 200.
 	Status uint32 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
 	// Statuses of the method's errors, by code. They override the file's option `errors`.
 	Errors *ErrorStatuses `protobuf:"bytes,2,opt,name=errors,proto3" json:"errors,omitempty"`

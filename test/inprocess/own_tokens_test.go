@@ -1,0 +1,73 @@
+package inprocess
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/pkg/service"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+)
+
+// The players serve as sessions.
+func TestOwnTokensAloneAuthenticate(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	cfg := node.Config{
+		Application: application(), Platform: w.cfg, Roles: node.AllRoles(), Portal: node.PortalConfig{HTTP: "127.0.0.1:0"},
+		ErrWithoutTokens: errors.New("nobody is authenticated"),
+	}
+	cfg.Roles.Portal = true
+	if _, err := node.New(cfg); !errors.Is(err, cfg.ErrWithoutTokens) {
+		t.Fatalf("without tokens: %v", err)
+	}
+
+	var runner txn.Runner
+	cfg.Application.Services[0].Open = func(host service.Host) (service.Opened, error) {
+		runner = host.Runner
+		verify := func(ctx context.Context, token string) (string, time.Time, error) {
+			result, err := host.Runner.Run(ctx, rpgv1.PlayerRead(token).Step)
+			if err == nil && result.ID != (txn.ID{}) {
+				t.Errorf("the session was read in transaction %v", result.ID)
+			}
+			return token, host.Now().Add(time.Hour), err
+		}
+		return service.Opened{Tokens: &service.Tokens{Issuer: "own", Prefix: "s_", Verify: verify}}, nil
+	}
+	n, _ := startNode(t, cfg)
+	check := func(addr, path, token string, want int) {
+		t.Helper()
+		request, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+addr+path, strings.NewReader("{}"))
+		request.Header.Set("Content-Type", "application/json")
+		if token != "" {
+			request.Header.Set("Authorization", "Bearer "+token)
+		}
+		response, err := http.DefaultClient.Do(request)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer response.Body.Close()
+		if response.StatusCode != want {
+			t.Errorf("%s with the token %q: got %s, want %d", path, token, response.Status, want)
+		}
+	}
+	change := func(step txn.TypedStep[*rpgv1.Player]) {
+		t.Helper()
+		if _, err := txn.Do(t.Context(), runner, step); err != nil {
+			t.Fatal(err)
+		}
+	}
+	const api, portal = "/rkcy.admin.v1.ClusterService/ListNodes", "/rkcy.admin.v1.PortalService/GetPortal"
+	change(rpgv1.PlayerCreate(&rpgv1.Player{Id: "s_ann", Username: "annabel"}))
+	check(n.HTTPAddr(), api, "", http.StatusUnauthorized)
+	check(n.HTTPAddr(), api, "s_ann", http.StatusForbidden)
+	check(n.PortalAddr(), portal, "", http.StatusUnauthorized)
+	check(n.PortalAddr(), portal, "s_ann", http.StatusUnauthorized)
+	change(rpgv1.PlayerDelete("s_ann"))
+	check(n.HTTPAddr(), api, "s_ann", http.StatusUnauthorized)
+}
