@@ -132,7 +132,7 @@ type Config struct {
 // apply to their requests too. MaxConnections, OutboxBytes, IdleTimeout and WriteTimeout also apply to the gRPC
 // streams that calls share, which are counted separately.
 type WebSocketConfig struct {
-	// Disabled turns off the WebSocket endpoint.
+	// Disabled turns off the WebSocket endpoint, and rkcy.edge.v1.QueueService, which also carries frames over HTTP.
 	Disabled bool
 	// MaxConnections limits the number of open WebSockets. Default 10,000.
 	MaxConnections int

@@ -17,6 +17,7 @@ import { LiveQuery } from "./live-query.js";
 import { Subscriptions } from "./live.js";
 import { Network } from "./network.js";
 import { type Query, queryText } from "./query.js";
+import { Queues } from "./queue.js";
 import { type Parts, send } from "./request.js";
 import { fetchRoute, save } from "./route.js";
 import type { Scope } from "./scope.js";
@@ -57,7 +58,7 @@ export class EdgeClient implements Transport {
     this.#lifetime = this.#edges.enter(undefined);
     const network = new Network(this.#edges);
     networks.set(this, network);
-    const writes = new Writes(config.ordered ?? true, network.connection);
+    const writes = new Writes(config.ordered ?? true, network.connection, new Queues(this.#edges));
     this.connection = network.connection;
     this.#parts = { edges: this.#edges, network, writes, session: this.session, clock: this.#clock };
     this.#streams = new Streams(this.#edges, network);
@@ -71,7 +72,7 @@ export class EdgeClient implements Transport {
 
   /**
    * Returns the methods of a service. A request with side effects gets an idempotency key, unless it has the header
-   * Idempotency-Key, and takes effect at most once however often the client retries it. It is sent when the client's
+   * Idempotency-Key, and takes effect at most once however often the client retries it. It starts when the client's
    * earlier writes have ended.
    */
   service<S extends DescService>(service: S): Client<S> {

@@ -17,14 +17,20 @@ export class Clock {
     this.#service = service;
   }
 
+  /** The Unix time in milliseconds, or undefined if an edge has to be asked. */
+  get known(): number | undefined {
+    if (!this.#skew) {
+      return undefined;
+    }
+    const [wall, age] = [Date.now(), performance.now() - this.#skew.monotonic];
+    return age < maxAgeMs && Math.abs(wall - this.#skew.wall - age) < 1_000 ? wall + this.#skew.aheadMs : undefined;
+  }
+
   /** Returns the Unix time in milliseconds. Asks an edge the first time, and after the device's clock has been set. */
   async now(options?: CallOptions): Promise<number> {
-    const asked = Date.now();
-    if (this.#skew) {
-      const age = performance.now() - this.#skew.monotonic;
-      if (age < maxAgeMs && Math.abs(asked - this.#skew.wall - age) < 1_000) {
-        return asked + this.#skew.aheadMs;
-      }
+    const known = this.known;
+    if (known !== undefined) {
+      return known;
     }
     const started = performance.now();
     const told = Number((await this.#service.getTime({}, options)).unixMs);

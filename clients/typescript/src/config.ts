@@ -14,8 +14,8 @@ export interface Config {
    */
   timeoutMs?: number;
   /**
-   * Send one write at a time, so that writes take effect in the order of their calls. Turn it off in a server that
-   * shares the client among many users. Default true.
+   * Run one write at a time, so that writes take effect in the order of their calls. Unless there are interceptors, those
+   * that are waiting travel in one request. Turn it off in a server that shares the client among many users. Default true.
    */
   ordered?: boolean;
   /** The delay before the first retry. It doubles with each attempt, and has random jitter. Default 100. */

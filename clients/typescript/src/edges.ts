@@ -23,6 +23,8 @@ export class Edges {
   readonly tokens: Tokens;
   /** Sends a plain request. */
   readonly fetch: typeof fetch;
+  /** Whether the client has interceptors, which must see each call as a request of its own. */
+  readonly intercepts: boolean;
   /** Whether calls use the WebSocket too. */
   readonly #sharesCalls: boolean;
   readonly #onRetry: Config["onRetry"];
@@ -44,7 +46,8 @@ export class Edges {
     this.tokens = new Tokens(config.token);
     this.fetch = (url, init) => (config.fetch ?? globalThis.fetch)(url, init);
     this.#onRetry = config.onRetry;
-    this.#sharesCalls = config.webSocket === true && !config.interceptors?.length;
+    this.intercepts = Boolean(config.interceptors?.length);
+    this.#sharesCalls = config.webSocket === true && !this.intercepts;
     const fetch = rejectingTokens(config.fetch, this.tokens);
     this.#all = config.urls.map((given) => {
       if (!/^https?:\/\/[^/]/.test(given)) {

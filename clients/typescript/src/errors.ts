@@ -48,8 +48,8 @@ export class EdgeError extends ConnectError {
 }
 
 /**
- * NotSentError reports that a write has never left the client, so it has not taken effect and never will. Its code tells
- * why, such as Aborted if an earlier write ended with an unknown outcome.
+ * NotSentError reports that a write has not started and never will: it has never left the client, or an edge has handed it
+ * back. Its code tells why, such as Aborted if an earlier write ended with an unknown outcome.
  */
 export class NotSentError extends EdgeError {
   constructor(cause: EdgeError) {

@@ -2,17 +2,19 @@ import { create, type DescMessage, type DescMethodUnary, fromBinary, type Messag
 import { Code, type ContextValues, type UnaryResponse } from "@connectrpc/connect";
 import type { Clock } from "./clock.js";
 import { authorized, type Edge, type Edges } from "./edges.js";
+import { CarrierBroken, fromResponse, toEnvelope } from "./envelope.js";
 import {
   attemptError, blamesEdge, CommittedError, type EdgeError, isFinal, isRecorded, leavesDoubt, localError, neverConnected, NotSentError,
   UnknownOutcomeError,
 } from "./errors.js";
 import { ClockService } from "./gen/rkcy/edge/v1/clock_pb.js";
+import type { Envelope } from "./gen/rkcy/edge/v1/envelope_pb.js";
 import { honorsKeys, isRandomKey, isReadOnly, newIdempotencyKey, partitionKeyOf } from "./idempotency.js";
 import type { Network } from "./network.js";
+import type { Ticket } from "./queue.js";
 import { Scope } from "./scope.js";
 import type { Session } from "./session.js";
-import { SocketBroken } from "./socket.js";
-import type { Writes } from "./writes.js";
+import type { Write, Writes } from "./writes.js";
 
 /** Request holds the arguments of a unary call. */
 export interface Request<I extends DescMessage, O extends DescMessage> {
@@ -42,7 +44,8 @@ export async function send<I extends DescMessage, O extends DescMessage>(parts: 
  * Call makes attempts until one succeeds, until another would be unsafe or useless, or until the deadline. A request
  * that is neither read-only nor protected by an idempotency key is repeated only if the edge reports that it had no effect.
  */
-class Call<I extends DescMessage, O extends DescMessage> {
+class Call<I extends DescMessage, O extends DescMessage> implements Write {
+  readonly scope: Scope;
   readonly #parts: Parts;
   readonly #request: Request<I, O>;
   readonly #input: MessageShape<I>;
@@ -50,10 +53,12 @@ class Call<I extends DescMessage, O extends DescMessage> {
   readonly #writes: boolean;
   readonly #repeatable: boolean;
   readonly #deadline: number;
-  readonly #scope: Scope;
   /** The attempts that have been replaced because they were silent. If one was only slow, its response still counts. */
   readonly #overdue: Promise<UnaryResponse<I, O>>[] = [];
-  #usesSocket: boolean;
+  /** Whether an attempt may share a WebSocket or a queue with other calls. */
+  #shares: boolean;
+  /** An attempt that has been sent, but whose response the call has not begun to wait for. */
+  #ticket: Ticket | undefined;
   #key: string | undefined;
   #token: string | undefined;
   /** Whether an attempt may have left the device. */
@@ -69,49 +74,95 @@ class Call<I extends DescMessage, O extends DescMessage> {
     this.#header = new Headers(request.header);
     this.#writes = !isReadOnly(method);
     this.#repeatable = !this.#writes || honorsKeys(method);
+    this.#key = honorsKeys(method) ? this.#header.get("idempotency-key") || undefined : undefined;
     // A request that is not repeatable would fail for good if the socket broke. The edge's clock is not on the socket.
-    this.#usesSocket = this.#repeatable && method.parent.typeName !== ClockService.typeName;
+    this.#shares = this.#repeatable && method.parent.typeName !== ClockService.typeName;
     const timeoutMs = request.timeoutMs ?? parts.edges.limits.timeoutMs;
     this.#deadline = timeoutMs > 0 ? performance.now() + timeoutMs : Infinity;
-    this.#scope = parts.edges.enter(request.signal);
-    this.#scope.expireIn(timeoutMs);
+    this.scope = parts.edges.enter(request.signal);
+    this.scope.expireIn(timeoutMs);
     // A call that waits for the network would otherwise miss a sign-out, and be sent with the token of the next user.
-    parts.edges.tokens.watch(this.#scope.signal, (refusal) => refusal && this.#scope.end(refusal));
+    parts.edges.tokens.watch(this.scope.signal, (refusal) => refusal && this.scope.end(refusal));
   }
 
   async run(): Promise<UnaryResponse<I, O>> {
     try {
-      return await (this.#writes ? this.#parts.writes.run(this.#scope, () => this.#write()) : this.#retry());
+      return await (this.#writes ? this.#parts.writes.run(this, (turn) => this.#write(turn)) : this.#retry());
     } catch (error) {
       throw this.#writes && !this.#sent ? new NotSentError(error as EdgeError) : error;
     } finally {
-      this.#scope.end();
+      this.scope.end();
     }
   }
 
-  async #write(): Promise<UnaryResponse<I, O>> {
-    const { method, signal } = this.#request;
-    if (honorsKeys(method)) {
-      this.#key = this.#header.get("idempotency-key") || undefined;
-      if (this.#key === undefined) {
-        await this.#parts.network.reachable(this.#scope); // the key must not age while the device is offline
-        const now = await this.#parts.clock.now({ signal, timeoutMs: this.#timeLeft() });
-        this.#key = newIdempotencyKey(now, partitionKeyOf(method, this.#input));
-      }
-      this.#header.set("idempotency-key", this.#key);
-    }
+  async #write(turn: Promise<void> | undefined): Promise<UnaryResponse<I, O>> {
     try {
+      if (turn) {
+        await this.scope.wait(turn);
+      }
+      if (this.#ticket?.skipped) {
+        this.dropTicket();
+      }
+      if (honorsKeys(this.#request.method) && this.#key === undefined) {
+        await this.#parts.network.reachable(this.scope); // the key must not age while the device is offline
+        this.#setKey(this.#newKey(await this.#parts.clock.now({ signal: this.#request.signal, timeoutMs: this.timeLeft() })));
+      }
       const response = await this.#retry();
       this.#remember(response.header);
       return response;
     } catch (error) {
+      this.dropTicket();
       throw this.#inDoubt ? new UnknownOutcomeError(error as EdgeError, this.#key) : error;
+    }
+  }
+
+  #newKey(unixMs: number): string {
+    return newIdempotencyKey(unixMs, partitionKeyOf(this.#request.method, this.#input));
+  }
+
+  #setKey(key: string): void {
+    this.#key = key;
+    this.#header.set("idempotency-key", key);
+  }
+
+  envelope(token: string | undefined): Envelope | undefined {
+    const { clock, edges } = this.#parts;
+    // A write that keeps an earlier token must neither lose it to the others nor lend it to them.
+    const tokenFits = !this.#keepsToken() || (this.#token === token && token === edges.tokens.cached);
+    // The edge would stop after a write that it does not wait for.
+    if (!this.#shares || !tokenFits || this.#header.has("prefer") || this.scope.error) {
+      return undefined;
+    }
+    const now = clock.known;
+    const idempotencyKey = this.#key ?? (now === undefined ? undefined : this.#newKey(now));
+    const envelope = toEnvelope(this.#request.method, this.#input, this.#header, this.timeLeft());
+    return envelope && idempotencyKey !== undefined ? { ...envelope, idempotencyKey } : undefined;
+  }
+
+  takeTicket({ idempotencyKey }: Envelope, ticket: Ticket): void {
+    this.#setKey(idempotencyKey);
+    this.#token = ticket.token;
+    this.#ticket = ticket;
+    this.scope.signal.addEventListener("abort", ticket.leave);
+  }
+
+  dropTicket(): void {
+    const ticket = this.#ticket;
+    if (!ticket) {
+      return;
+    }
+    this.#ticket = undefined;
+    this.scope.signal.removeEventListener("abort", ticket.leave);
+    ticket.leave();
+    if (!ticket.skipped) { // the edge may still get to it
+      this.#sent = true;
+      this.#inDoubt = true;
     }
   }
 
   async #retry(): Promise<UnaryResponse<I, O>> {
     const { edges, network } = this.#parts;
-    const scope = this.#scope;
+    const scope = this.scope;
     let refreshed = false;
     let last: EdgeError | undefined;
     for (let attempt = 1; ; attempt++) {
@@ -134,11 +185,11 @@ class Call<I extends DescMessage, O extends DescMessage> {
       }
 
       const credentials = authorized(this.#header, this.#token);
-      const edge = edges.current;
+      const edge = this.#ticket?.edge ?? edges.current;
       try {
         return await this.#attempt(edge, credentials);
       } catch (thrown) {
-        this.#usesSocket &&= !(thrown instanceof SocketBroken);
+        this.#shares &&= !(thrown instanceof CarrierBroken);
         last = scope.error ?? attemptError(thrown, edge.url);
       }
       this.#record(last);
@@ -161,12 +212,15 @@ class Call<I extends DescMessage, O extends DescMessage> {
   /** Waits for what an attempt needs: the end of its backoff, an edge that answers, and a token. */
   async #prepare(attempt: number, last: EdgeError | undefined): Promise<undefined> {
     const { edges, network } = this.#parts;
-    if (last) {
-      await this.#scope.sleep(edges.delay(attempt - 1, last));
+    if (this.#ticket) { // the attempt is on its way
+      return;
     }
-    await network.reachable(this.#scope);
+    if (last) {
+      await this.scope.sleep(edges.delay(attempt - 1, last));
+    }
+    await network.reachable(this.scope);
     if (!this.#keepsToken()) {
-      this.#token = await this.#scope.wait(edges.tokens.get());
+      this.#token = await this.scope.wait(edges.tokens.get());
     }
   }
 
@@ -176,10 +230,12 @@ class Call<I extends DescMessage, O extends DescMessage> {
    */
   async #attempt(edge: Edge, credentials: Headers): Promise<UnaryResponse<I, O>> {
     const { edges, network } = this.#parts;
-    const { method, contextValues } = this.#request;
-    const socket = this.#usesSocket ? edges.socketForCall(edge, this.#token) : undefined;
-    const response = socket?.call(method, this.#input, this.#header, this.#timeLeft(), this.#scope) ??
-      edge.transport.unary(method, this.#scope.signal, this.#timeLeft(), credentials, this.#input, contextValues);
+    if (this.#writes && !this.#ticket) {
+      this.#parts.writes.sendTogether(edge, this.#token);
+    }
+    const ticket = this.#ticket;
+    this.#ticket = undefined;
+    const response = ticket ? this.#redeem(ticket, credentials) : this.#sendAlone(edge, credentials);
     if (!this.#repeatable) {
       return response;
     }
@@ -194,11 +250,23 @@ class Call<I extends DescMessage, O extends DescMessage> {
         throw thrown;
       }
       this.#overdue.push(response.catch(() => new Promise<never>(() => {}))); // a later attempt will report any failure
-      this.#usesSocket = false;
+      this.#shares = false;
       throw localError(Code.Unavailable, `no response from an edge at ${edge.url}`);
     } finally {
       patience.end();
     }
+  }
+
+  async #redeem(ticket: Ticket, credentials: Headers): Promise<UnaryResponse<I, O>> {
+    const response = await this.scope.wait(ticket.response);
+    return response ? fromResponse(this.#request.method, response) : this.#sendAlone(ticket.edge, credentials);
+  }
+
+  #sendAlone(edge: Edge, credentials: Headers): Promise<UnaryResponse<I, O>> {
+    const { method, contextValues } = this.#request;
+    const socket = this.#shares ? this.#parts.edges.socketForCall(edge, this.#token) : undefined;
+    return socket?.call(method, this.#input, this.#header, this.timeLeft(), this.scope) ??
+      edge.transport.unary(method, this.scope.signal, this.timeLeft(), credentials, this.#input, contextValues);
   }
 
   #orLateResponse<T>(promise: Promise<T>): Promise<T | UnaryResponse<I, O>> {
@@ -208,13 +276,13 @@ class Call<I extends DescMessage, O extends DescMessage> {
   /** Records what a failed attempt says about the effect of a write. Throws if the write has committed. */
   #record(error: EdgeError): void {
     // The cause of a cancellation is up to the caller, and may be the failure of another call to connect.
-    const unsent = error !== this.#scope.error && neverConnected(error);
+    const unsent = error !== this.scope.error && neverConnected(error);
     if (!this.#writes || unsent) {
       return;
     }
     this.#sent = true;
     this.#remember(error.metadata); // even a failed request may have committed some of its transactions
-    this.#inDoubt = error === this.#scope.error || leavesDoubt(error) || (this.#inDoubt && !isRecorded(error));
+    this.#inDoubt = error === this.scope.error || leavesDoubt(error) || (this.#inDoubt && !isRecorded(error));
     if (this.#key !== undefined && error.info["outcome"] === "kept") {
       this.#inDoubt = false;
       throw new CommittedError(error);
@@ -233,8 +301,7 @@ class Call<I extends DescMessage, O extends DescMessage> {
     return this.#inDoubt && (!isRandomKey(this.#key ?? "") || this.#token === undefined);
   }
 
-  /** Returns the milliseconds until the deadline, or 0 if there is none. */
-  #timeLeft(): number {
+  timeLeft(): number {
     return this.#deadline === Infinity ? 0 : Math.max(1, Math.ceil(this.#deadline - performance.now()));
   }
 }

@@ -1,6 +1,6 @@
 import { create, type DescMessage, type DescMethodStreaming, type DescMethodUnary, fromBinary, type MessageInitShape, type MessageShape, toBinary } from "@bufbuild/protobuf";
-import { durationFromMs } from "@bufbuild/protobuf/wkt";
 import { Code, ConnectError, type UnaryResponse } from "@connectrpc/connect";
+import { CarrierBroken, frameBytes, fromResponse, largeBytes, maxItems, toEnvelope } from "./envelope.js";
 import { type EdgeError, fromStatus, localError } from "./errors.js";
 import { ClientFrameSchema, type Response, ServerFrameSchema } from "./gen/rkcy/edge/v1/envelope_pb.js";
 import type { Scope } from "./scope.js";
@@ -14,20 +14,8 @@ const maxQueued = 4096;
 /** closeUnauthorized is the close code for credentials that have expired. */
 const closeUnauthorized = 3000;
 
-/** A request above largeBytes would delay the others. A frame stays below frameBytes, and has at most maxItems. */
-const [largeBytes, frameBytes, maxItems] = [16 << 10, 32 << 10, 1024];
-
 /** lingerMs is the time for which a socket that carries calls stays open without any. */
 const lingerMs = 5_000;
-
-/** maxTimeoutMs is the longest timeout that an edge accepts. */
-const maxTimeoutMs = 24 * 3600_000;
-
-/** envelopeHeaders lists the headers that a request can have on a socket, apart from its idempotency key. */
-const envelopeHeaders = ["traceparent", "tracestate", "x-request-id", "if-match", "if-none-match", "prefer"];
-
-/** SocketBroken is the failure of a call whose socket has closed. It says nothing about the call's effect. */
-export class SocketBroken extends Error {}
 
 /** Inbox holds what has arrived for one stream or call until its reader takes it. */
 interface Inbox {
@@ -124,40 +112,27 @@ export class Socket {
     scope: Scope,
   ): Promise<UnaryResponse<I, O>> | undefined {
     this.#keepOpen();
-    const name = `/${method.parent.typeName}/${method.name}`;
-    const all: Record<string, string> = {};
-    header.forEach((value, key) => (all[key] = value));
-    const { "idempotency-key": idempotencyKey, ...headers } = all;
-    if (this.#closed || this.#socket.readyState !== WebSocket.OPEN || this.#large.has(name) || Object.keys(headers).some((key) => !envelopeHeaders.includes(key))) {
+    const isOpen = !this.#closed && this.#socket.readyState === WebSocket.OPEN;
+    const envelope = isOpen ? toEnvelope(method, input, header, timeoutMs) : undefined;
+    if (!envelope || this.#large.has(envelope.method)) {
       return undefined;
     }
-    const body = toBinary(method.input, input);
-    if (body.length > largeBytes) {
-      return undefined;
-    }
-    // The edge must time out first, so that its error, which has the transaction ID, still arrives.
-    const timeout = timeoutMs > 0 ? durationFromMs(Math.min(timeoutMs - Math.floor(Math.min(timeoutMs / 20, 50)), maxTimeoutMs)) : undefined;
     const requestId = String(++this.#nextId);
     const inbox: Inbox = { queue: [] };
     this.#inboxes.set(requestId, inbox);
-    this.#send({ requests: [{ requestId, method: name, idempotencyKey, headers, timeout, body }] });
+    this.#send({ requests: [{ ...envelope, requestId }] });
     return scope
       .wait(new Promise<void>((resolve) => (inbox.wake = resolve)))
       .finally(() => this.#release(requestId, inbox))
       .then(() => {
         if (!inbox.response) {
-          throw new SocketBroken(inbox.end?.rawMessage);
+          throw new CarrierBroken(inbox.end?.rawMessage);
         }
-        if (inbox.end) {
-          throw inbox.end;
+        const { outcome } = inbox.response;
+        if (outcome.case === "body" && outcome.value.length > largeBytes) {
+          this.#large.add(envelope.method);
         }
-        const { outcome, headers } = inbox.response;
-        const bytes = outcome.case === "body" ? outcome.value : new Uint8Array();
-        if (bytes.length > largeBytes) {
-          this.#large.add(name);
-        }
-        const message = fromBinary(method.output, bytes);
-        return { stream: false, service: method.parent, method, message, header: new Headers(headers), trailer: new Headers() };
+        return fromResponse(method, inbox.response);
       });
   }
 

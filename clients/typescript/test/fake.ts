@@ -111,8 +111,15 @@ export class Queue<T> {
 /** edgeTime is the clock of the fake edges. Unlike Date.now, no test changes it. */
 export const edgeTime = () => Math.round(performance.timeOrigin + performance.now());
 
-/** Starts two fake edges and a client for them. The test fails if it leaves a request unexamined. */
-export async function setup(t: TestContext, config: Partial<Config> = {}): Promise<{ client: EdgeClient; calls: Queue<Call> }> {
+/**
+ * Starts two fake edges and a client for them. The test fails if it leaves a request unexamined. Unless `queues` is set,
+ * the edges are of a release without QueueService.
+ */
+export async function setup(
+  t: TestContext,
+  config: Partial<Config> = {},
+  queues = false,
+): Promise<{ client: EdgeClient; calls: Queue<Call> }> {
   const calls = new Queue<Call>();
   const servers = [0, 1].map((edge) =>
     createServer((request, response) => {
@@ -121,6 +128,8 @@ export async function setup(t: TestContext, config: Partial<Config> = {}): Promi
         const call = new Call(edge, request.headers, body, response);
         if (request.url?.endsWith("ClockService/GetTime")) {
           call.send(GetTimeResponseSchema, { unixMs: BigInt(edgeTime()) });
+        } else if (request.url?.endsWith("QueueService/Run") && !queues) {
+          call.fail({ code: Code.Unimplemented });
         } else {
           calls.push(call);
         }

@@ -44,7 +44,7 @@ async function openList({ client, calls }: Awaited<ReturnType<typeof setup>>) {
   return { list, call, states };
 }
 
-test("writes are sent one at a time in the order of their calls, and reads do not wait", async (t) => {
+test("an older edge gets writes one at a time in the order of their calls, and reads do not wait", async (t) => {
   const { client, calls } = await setup(t);
   const bank = client.service(Bank);
   const canceled = new AbortController();

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 
@@ -86,6 +87,9 @@ func New(cfg dispatch.Config, services ...dispatch.Service) (_ *Gateway, err err
 
 // register adds the services and the built-in services to the gRPC server.
 func (s *Gateway) register(list []dispatch.Service) error {
+	if !s.calls.Config.WebSocket.Disabled { // like a WebSocket, a queue hides its calls from middleware and proxies
+		list = append(slices.Clip(list), queueService{calls: s.calls}.service())
+	}
 	services, err := s.calls.Register(list)
 	if err != nil {
 		return err

@@ -56,15 +56,21 @@ func (s *Sockets) muxConfig(conn *dispatch.ConnCtx, takeSubscription func(*mux.C
 	}
 }
 
+// ResponseOf returns the results of a finished call in a frame.
+func ResponseOf(r *dispatch.RequestCtx, isWeb bool) frame.Response {
+	header := r.ResponseHeader
+	isOwn := func(f dispatch.Field) bool { return dispatch.ReturnedHeaders[f.Name] == "" }
+	if isWeb && slices.ContainsFunc(header, isOwn) { // as over HTTP, a method's own headers stay on the server
+		header = slices.DeleteFunc(slices.Clone(header), isOwn)
+	}
+	return frame.Response{Status: r.Status, Pending: r.Pending(), Body: r.Response, Header: header}
+}
+
 // respond passes the results of a finished call to its shared connection.
 func respond(r *dispatch.RequestCtx) {
-	header := r.ResponseHeader
-	if r.Conn.Web { // as over HTTP, a method's own headers stay on the server
-		header = slices.DeleteFunc(slices.Clone(header), func(f dispatch.Field) bool { return dispatch.ReturnedHeaders[f.Name] == "" })
-	}
 	call, _ := r.Tag.(*mux.Call)
 	r.Tag = nil // it refers to the frame; see finish
-	call.Respond(&frame.Response{Status: r.Status, Pending: r.Pending(), Body: r.Response, Header: header})
+	call.Respond(new(ResponseOf(r, r.Conn.Web)))
 	r.Unsent.Release() // the outbox counts its copy
 }
 

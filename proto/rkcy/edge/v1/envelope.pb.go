@@ -533,11 +533,111 @@ func (x *Accepted) GetTxnId() string {
 	return ""
 }
 
+// Queue has 1 to 1,024 requests in binary protobuf. They default to the credentials of the call that carries them, and their
+// timeouts begin with that call. They need no request_id, and ignore the field "accepted".
+type Queue struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Requests      []*Envelope            `protobuf:"bytes,1,rep,name=requests,proto3" json:"requests,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Queue) Reset() {
+	*x = Queue{}
+	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Queue) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Queue) ProtoMessage() {}
+
+func (x *Queue) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Queue.ProtoReflect.Descriptor instead.
+func (*Queue) Descriptor() ([]byte, []int) {
+	return file_rkcy_edge_v1_envelope_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Queue) GetRequests() []*Envelope {
+	if x != nil {
+		return x.Requests
+	}
+	return nil
+}
+
+// QueueResult is a message of QueueService.Run.
+type QueueResult struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Response *Response              `protobuf:"bytes,1,opt,name=response,proto3" json:"response,omitempty"`
+	// The edge has not started the remaining requests, and never will.
+	Last          bool `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QueueResult) Reset() {
+	*x = QueueResult{}
+	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QueueResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QueueResult) ProtoMessage() {}
+
+func (x *QueueResult) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QueueResult.ProtoReflect.Descriptor instead.
+func (*QueueResult) Descriptor() ([]byte, []int) {
+	return file_rkcy_edge_v1_envelope_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *QueueResult) GetResponse() *Response {
+	if x != nil {
+		return x.Response
+	}
+	return nil
+}
+
+func (x *QueueResult) GetLast() bool {
+	if x != nil {
+		return x.Last
+	}
+	return false
+}
+
 var File_rkcy_edge_v1_envelope_proto protoreflect.FileDescriptor
 
 const file_rkcy_edge_v1_envelope_proto_rawDesc = "" +
 	"\n" +
-	"\x1brkcy/edge/v1/envelope.proto\x12\frkcy.edge.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x17google/rpc/status.proto\"\xca\x02\n" +
+	"\x1brkcy/edge/v1/envelope.proto\x12\frkcy.edge.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x17google/rpc/status.proto\x1a\x1arkcy/edge/v1/options.proto\"\xca\x02\n" +
 	"\bEnvelope\x12\x16\n" +
 	"\x06method\x18\x01 \x01(\tR\x06method\x12\x1d\n" +
 	"\n" +
@@ -578,7 +678,14 @@ const file_rkcy_edge_v1_envelope_proto_rawDesc = "" +
 	"\bAccepted\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x15\n" +
-	"\x06txn_id\x18\x02 \x01(\tR\x05txnIdB>Z<github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1;edgev1b\x06proto3"
+	"\x06txn_id\x18\x02 \x01(\tR\x05txnId\";\n" +
+	"\x05Queue\x122\n" +
+	"\brequests\x18\x01 \x03(\v2\x16.rkcy.edge.v1.EnvelopeR\brequests\"U\n" +
+	"\vQueueResult\x122\n" +
+	"\bresponse\x18\x01 \x01(\v2\x16.rkcy.edge.v1.ResponseR\bresponse\x12\x12\n" +
+	"\x04last\x18\x02 \x01(\bR\x04last2O\n" +
+	"\fQueueService\x12?\n" +
+	"\x03Run\x12\x13.rkcy.edge.v1.Queue\x1a\x19.rkcy.edge.v1.QueueResult\"\x06\xf2\x86\x19\x028\x010\x01B>Z<github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1;edgev1b\x06proto3"
 
 var (
 	file_rkcy_edge_v1_envelope_proto_rawDescOnce sync.Once
@@ -592,7 +699,7 @@ func file_rkcy_edge_v1_envelope_proto_rawDescGZIP() []byte {
 	return file_rkcy_edge_v1_envelope_proto_rawDescData
 }
 
-var file_rkcy_edge_v1_envelope_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_rkcy_edge_v1_envelope_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_rkcy_edge_v1_envelope_proto_goTypes = []any{
 	(*Envelope)(nil),            // 0: rkcy.edge.v1.Envelope
 	(*Response)(nil),            // 1: rkcy.edge.v1.Response
@@ -601,26 +708,32 @@ var file_rkcy_edge_v1_envelope_proto_goTypes = []any{
 	(*ServerFrame)(nil),         // 4: rkcy.edge.v1.ServerFrame
 	(*Part)(nil),                // 5: rkcy.edge.v1.Part
 	(*Accepted)(nil),            // 6: rkcy.edge.v1.Accepted
-	nil,                         // 7: rkcy.edge.v1.Envelope.HeadersEntry
-	nil,                         // 8: rkcy.edge.v1.Response.HeadersEntry
-	(*durationpb.Duration)(nil), // 9: google.protobuf.Duration
-	(*status.Status)(nil),       // 10: google.rpc.Status
+	(*Queue)(nil),               // 7: rkcy.edge.v1.Queue
+	(*QueueResult)(nil),         // 8: rkcy.edge.v1.QueueResult
+	nil,                         // 9: rkcy.edge.v1.Envelope.HeadersEntry
+	nil,                         // 10: rkcy.edge.v1.Response.HeadersEntry
+	(*durationpb.Duration)(nil), // 11: google.protobuf.Duration
+	(*status.Status)(nil),       // 12: google.rpc.Status
 }
 var file_rkcy_edge_v1_envelope_proto_depIdxs = []int32{
-	7,  // 0: rkcy.edge.v1.Envelope.headers:type_name -> rkcy.edge.v1.Envelope.HeadersEntry
-	9,  // 1: rkcy.edge.v1.Envelope.timeout:type_name -> google.protobuf.Duration
-	10, // 2: rkcy.edge.v1.Response.error:type_name -> google.rpc.Status
+	9,  // 0: rkcy.edge.v1.Envelope.headers:type_name -> rkcy.edge.v1.Envelope.HeadersEntry
+	11, // 1: rkcy.edge.v1.Envelope.timeout:type_name -> google.protobuf.Duration
+	12, // 2: rkcy.edge.v1.Response.error:type_name -> google.rpc.Status
 	2,  // 3: rkcy.edge.v1.Response.pending:type_name -> rkcy.edge.v1.Pending
-	8,  // 4: rkcy.edge.v1.Response.headers:type_name -> rkcy.edge.v1.Response.HeadersEntry
+	10, // 4: rkcy.edge.v1.Response.headers:type_name -> rkcy.edge.v1.Response.HeadersEntry
 	0,  // 5: rkcy.edge.v1.ClientFrame.requests:type_name -> rkcy.edge.v1.Envelope
 	6,  // 6: rkcy.edge.v1.ServerFrame.accepted:type_name -> rkcy.edge.v1.Accepted
 	5,  // 7: rkcy.edge.v1.ServerFrame.parts:type_name -> rkcy.edge.v1.Part
 	1,  // 8: rkcy.edge.v1.ServerFrame.responses:type_name -> rkcy.edge.v1.Response
-	9,  // [9:9] is the sub-list for method output_type
-	9,  // [9:9] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	0,  // 9: rkcy.edge.v1.Queue.requests:type_name -> rkcy.edge.v1.Envelope
+	1,  // 10: rkcy.edge.v1.QueueResult.response:type_name -> rkcy.edge.v1.Response
+	7,  // 11: rkcy.edge.v1.QueueService.Run:input_type -> rkcy.edge.v1.Queue
+	8,  // 12: rkcy.edge.v1.QueueService.Run:output_type -> rkcy.edge.v1.QueueResult
+	12, // [12:13] is the sub-list for method output_type
+	11, // [11:12] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_edge_v1_envelope_proto_init() }
@@ -628,6 +741,7 @@ func file_rkcy_edge_v1_envelope_proto_init() {
 	if File_rkcy_edge_v1_envelope_proto != nil {
 		return
 	}
+	file_rkcy_edge_v1_options_proto_init()
 	file_rkcy_edge_v1_envelope_proto_msgTypes[1].OneofWrappers = []any{
 		(*Response_Error)(nil),
 		(*Response_Body)(nil),
@@ -639,9 +753,9 @@ func file_rkcy_edge_v1_envelope_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_edge_v1_envelope_proto_rawDesc), len(file_rkcy_edge_v1_envelope_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   9,
+			NumMessages:   11,
 			NumExtensions: 0,
-			NumServices:   0,
+			NumServices:   1,
 		},
 		GoTypes:           file_rkcy_edge_v1_envelope_proto_goTypes,
 		DependencyIndexes: file_rkcy_edge_v1_envelope_proto_depIdxs,
