@@ -105,7 +105,7 @@ func platform(bootstrap, dsn string) platformfile.Config {
 	}})
 }
 
-// serve runs a node until standard input ends. It prints the node's address, and then answers each line of input with
+// serve runs a node until standard input ends. It prints the node's addresses, and then answers each line of input with
 // the number of allocations so far and their bytes. For the line "query", followed by any Concerns, it first runs an SQL query.
 func serve() error {
 	var database postgres.Reader
@@ -135,7 +135,7 @@ func serve() error {
 	go func() {
 		defer stop()
 		<-n.Ready()
-		fmt.Println(n.GRPCAddr())
+		fmt.Println(n.GRPCAddr(), n.HTTPAddr())
 		for in := bufio.NewScanner(os.Stdin); in.Scan(); {
 			if words := strings.Fields(in.Text()); len(words) > 0 {
 				if err := database.Read(ctx, storage.Acknowledged, func(postgres.Tx) error { return nil }, words[1:]...); err != nil {
@@ -158,8 +158,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// startNode starts the child process. It returns the node's address, and a function that sends it a line; see serve.
-func startNode(t *testing.T, bootstrap, dsn string, intercept bool) (addr string, ask func(line string) (objects, bytes int64)) {
+// startNode starts the child process. It returns the node's addresses, and a function that sends it a line; see serve.
+func startNode(t *testing.T, bootstrap, dsn string, intercept bool) (addr, web string, ask func(line string) (objects, bytes int64)) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), os.Args[0])
 	cmd.Env = append(os.Environ(), envBootstrap+"="+bootstrap, envDSN+"="+dsn, envIntercept+"="+strconv.FormatBool(intercept))
@@ -171,9 +171,9 @@ func startNode(t *testing.T, bootstrap, dsn string, intercept bool) (addr string
 	must(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Wait() }) // the end of the test's context has killed it
 	out := bufio.NewReader(pipe)
-	_, err = fmt.Fscanln(out, &addr)
+	_, err = fmt.Fscanln(out, &addr, &web)
 	must(t, err)
-	return addr, func(line string) (objects, bytes int64) {
+	return addr, web, func(line string) (objects, bytes int64) {
 		_, err := fmt.Fprintln(in, line)
 		must(t, err)
 		_, err = fmt.Fscanln(out, &objects, &bytes)
@@ -221,6 +221,7 @@ func concurrently(t *testing.T, n int, do func(i int) error) {
 // rig is a running node.
 type rig struct {
 	game     rpgv1.RpgServiceClient
+	web      string // the HTTP address
 	database *pgx.Conn
 	produced *traffic
 	ask      func(line string) (objects, bytes int64)
@@ -232,6 +233,7 @@ func TestCosts(t *testing.T) {
 	r := startRig(ctx, t, false)
 	t.Run("Read", func(t *testing.T) { testReads(ctx, t, r) })
 	t.Run("Trade", func(t *testing.T) { testTrade(ctx, t, r, maxAllocations, maxHeapBytes) })
+	t.Run("Web", func(t *testing.T) { testWebWrites(ctx, t, r) })
 }
 
 func TestCostWithInterceptor(t *testing.T) {
@@ -250,14 +252,14 @@ func startRig(ctx context.Context, t *testing.T, intercept bool) *rig {
 	must(t, err)
 	_, err = update.Apply(ctx, "test")
 	must(t, err)
-	addr, ask := startNode(t, bootstrap, dsn, intercept)
+	addr, web, ask := startNode(t, bootstrap, dsn, intercept)
 	conn, err := client.New(client.Config{Addrs: []string{addr}})
 	must(t, err)
 	t.Cleanup(func() { conn.Close() })
 	database, err := pgx.Connect(ctx, dsn)
 	must(t, err)
 	t.Cleanup(func() { _ = database.Close(context.WithoutCancel(ctx)) })
-	return &rig{game: rpgv1.NewRpgServiceClient(conn), database: database, produced: produced, ask: ask}
+	return &rig{game: rpgv1.NewRpgServiceClient(conn), web: web, database: database, produced: produced, ask: ask}
 }
 
 // A keyed trade from the Go client stays within its limits on allocations in the node and on bytes written to Kafka.

@@ -125,10 +125,10 @@ func (r *Rule) readBody(m protoreflect.Message, from Received) error {
 // queryOf returns the parameters of a query. It rejects unknown ones, unless the method ignores them. Otherwise a
 // misspelled filter would silently match everything.
 func (r *Rule) queryOf(md protoreflect.MessageDescriptor, u *url.URL) (url.Values, error) {
-	query := u.Query()
-	if len(query) == 0 {
-		return query, nil
+	if u.RawQuery == "" {
+		return nil, nil
 	}
+	query := u.Query()
 	known := map[string]string{}
 	if r.Body != "*" {
 		r.parameters(known, md, "", "", 0)

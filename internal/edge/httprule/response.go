@@ -28,13 +28,13 @@ var (
 	errorStatuses   = []int{400, 402, 403, 404, 406, 409, 410, 415, 422, 423, 424, 428, 451}
 )
 
-// sharedCacheHeaders matches the headers that a CDN or a proxy obeys in place of Cache-Control.
-const sharedCacheHeaders = `surrogate-control|edge-control|x-accel-expires|.*-cache-control`
-
-var sharedCacheHeader = regexp.MustCompile(`^(?i:` + sharedCacheHeaders + `)$`)
-
-// ControlsSharedCache reports whether a header could make a CDN or a proxy share a response that is marked as private.
-func ControlsSharedCache(name string) bool { return sharedCacheHeader.MatchString(name) }
+// ControlsSharedCache reports whether a CDN or a proxy obeys a header in place of Cache-Control, so that it could make
+// them share a response that is marked as private.
+func ControlsSharedCache(name string) bool {
+	const suffix = "-cache-control"
+	return strings.EqualFold(name, "surrogate-control") || strings.EqualFold(name, "edge-control") ||
+		strings.EqualFold(name, "x-accel-expires") || strings.EqualFold(name[max(0, len(name)-len(suffix)):], suffix)
+}
 
 // reservedHeader matches the lower-case names of the headers that an application cannot set.
 var reservedHeader = regexp.MustCompile(`^(` + strings.Join([]string{
@@ -44,7 +44,7 @@ var reservedHeader = regexp.MustCompile(`^(` + strings.Join([]string{
 	`etag|retry-after|ratelimit.*|idempotent-replayed|preference-applied|trace(parent|state)|www-authenticate`,
 	`x-content-type-options|x-http-code|(rkcy|grpc|connect|access-control)-.*|.*-bin`,
 	// They control a proxy.
-	`(proxy|x-accel)-.*|x-sendfile`, sharedCacheHeaders,
+	`(proxy|x-accel)-.*|x-sendfile`,
 	// They affect the whole site.
 	`strict-transport-security|alt-svc|clear-site-data`,
 }, "|") + `)$`)
@@ -159,7 +159,7 @@ func parseHeader(line string, output protoreflect.MessageDescriptor) (Header, er
 		return h, errors.New(`write it as "Name: value" or "Name", in printable ASCII`)
 	case h.Name == "Set-Cookie":
 		return h, errors.New("a method cannot set Set-Cookie; call edge.SetCookie in a hand-written method")
-	case reservedHeader.MatchString(strings.ToLower(name)):
+	case reservedHeader.MatchString(strings.ToLower(name)), ControlsSharedCache(name):
 		return h, fmt.Errorf("a method cannot set %s; serve the path with a route if you need it", h.Name)
 	case strings.ContainsAny(variable.ReplaceAllString(value, ""), "{}"):
 		return h, fmt.Errorf("its braces do not match; put a field of %s in each pair", output.Name())

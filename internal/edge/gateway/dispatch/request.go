@@ -104,7 +104,7 @@ func (c *Peers) GRPCConn(ctx context.Context, protocol string, done func(*Reques
 
 // HTTPConn returns the connection for the calls that r carries. ctx has the principal of r.
 func HTTPConn(ctx context.Context, protocol string, codec frame.Codec, r *http.Request, done func(*RequestCtx)) *ConnCtx {
-	conn := webConn(ctx, codec, r)
+	conn := webConn(ctx, codec, r, ClientOf(ctx, r.RemoteAddr))
 	conn.Protocol = protocol
 	conn.Header = MetadataOf(r.Header, false)
 	conn.done = done
@@ -112,8 +112,8 @@ func HTTPConn(ctx context.Context, protocol string, codec frame.Codec, r *http.R
 }
 
 // webConn returns a connection that has the client of r, but not its headers.
-func webConn(ctx context.Context, codec frame.Codec, r *http.Request) *ConnCtx {
-	conn := &ConnCtx{Ctx: ctx, Codec: codec, From: r.RemoteAddr, Client: ClientOf(ctx, r.RemoteAddr), Web: true}
+func webConn(ctx context.Context, codec frame.Codec, r *http.Request, client *Client) *ConnCtx {
+	conn := &ConnCtx{Ctx: ctx, Codec: codec, From: r.RemoteAddr, Client: client, Web: true}
 	if addr, err := netip.ParseAddrPort(r.RemoteAddr); err == nil {
 		conn.peer = &peer.Peer{Addr: net.TCPAddrFromAddrPort(addr)}
 	}

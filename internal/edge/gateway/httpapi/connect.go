@@ -133,7 +133,7 @@ func (s *connectServer) serve(c *connectCall, r *http.Request) {
 			fail(c, rpcstatus.New(codes.Unimplemented, "", nil,
 				"%s is a client stream, which the HTTP port does not serve; call it on the gRPC port", m.Name[1:]))
 		default:
-			c.timeout = in.timeout
+			c.timeout, c.client = in.timeout, in.client
 			c.body.Reset(in.body)
 			s.handle(c)
 		}
@@ -143,7 +143,7 @@ func (s *connectServer) serve(c *connectCall, r *http.Request) {
 // handle passes a call to connect-go, which calls connectServer.unary or connectServer.stream.
 func (s *connectServer) handle(c *connectCall) {
 	ctx := context.WithValue(c.request.Context(), connectCallKey{}, c)
-	if c.timeout > 0 {
+	if c.timeout > 0 && c.method.Info.IsServerStream { // a unary call needs no timer
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, dispatch.BeforeClient(c.timeout))
 		defer cancel()
@@ -164,7 +164,13 @@ func (s *connectServer) handle(c *connectCall) {
 // asynchronously.
 func (s *connectServer) unary(ctx context.Context, in *connect.Request[connectRequest]) (*connect.Response[connectResponse], error) {
 	c := connectCallOf(ctx)
-	call := s.web.ServeWeb(ctx, c.request, c.method, c.codec(), in.Msg.body, func(v any) error { return s.decode(c.method, in.Msg, v) })
+	request := dispatch.WebCall{
+		Request: c.request, Client: c.client, Method: c.method, Codec: c.codec(), Body: in.Msg.body, Timeout: dispatch.BeforeClient(c.timeout),
+	}
+	if len(request.Body) > s.web.Config.MaxRequestBytes { // only decode refuses it, and a call may not need to be decoded
+		request.Decode = func(v any) error { return s.decode(c.method, in.Msg, v) }
+	}
+	call := s.web.ServeWeb(ctx, request)
 	dispatch.SetReturned(c.Header(), dispatch.ToMetadata(call.ResponseHeader))
 	if st := call.Status; st != nil {
 		if c.request.Method == http.MethodGet && rpcstatus.ReasonOf(st) == errreason.NotModified {
@@ -193,8 +199,9 @@ type connectCall struct {
 	request *http.Request
 	method  *dispatch.Method // nil if the method is unknown
 	errors  *connect.ErrorWriter
-	timeout time.Duration // 0 means none
-	body    bytes.Reader  // the size-limited request body, from which connect-go reads
+	timeout time.Duration    // 0 means none
+	client  *dispatch.Client // nil for a subscription
+	body    bytes.Reader     // the size-limited request body, from which connect-go reads
 	// wroteHeader is set once the response has started.
 	wroteHeader bool
 	// writeErr is the first error from writing the response.

@@ -73,7 +73,8 @@ func (s *connectStream) readBody() error {
 		defer close(interrupted)
 		_ = s.control.SetReadDeadline(time.Now())
 	})
-	body, _, st := s.server.web.readBody(s.call, s.call.request, 0)
+	r := s.call.request
+	body, _, st := s.server.web.readBody(s.call, r, dispatch.ClientOf(r.Context(), r.RemoteAddr), 0)
 	stopped := stop()
 	if !stopped {
 		<-interrupted

@@ -103,7 +103,12 @@ func (g *Handler) serveAPI(w http.ResponseWriter, r *http.Request) {
 	case g.Config.RESTDisabled:
 		g.noRoute(w, r, http.StatusNotFound)
 	default:
-		g.mux.ServeHTTP(w, g.withoutTrailingSlash(r))
+		r = g.withoutTrailingSlash(r)
+		if handler := g.fixed[fixedRoute{r.Method, r.URL.EscapedPath()}]; handler != nil {
+			handler(w, r, nil)
+			return
+		}
+		g.mux.ServeHTTP(w, r)
 	}
 }
 
@@ -127,7 +132,7 @@ func (g *Handler) bounded(w http.ResponseWriter, r *http.Request, next func(rece
 			st = rpcstatus.New(codes.InvalidArgument, "", nil, "Content-Encoding %q is not supported; send the body uncompressed", e)
 		}
 		if st != nil {
-			g.Admission.Budget(dispatch.ClientOf(r.Context(), r.RemoteAddr).Account).Charge(budget.Bytes(len(in.body)))
+			g.Admission.Budget(in.client.Account).Charge(budget.Bytes(len(in.body)))
 			fail(w, st)
 			return
 		}
@@ -164,7 +169,7 @@ func (g *Handler) boundedRaw(w http.ResponseWriter, r *http.Request, maxStreamed
 	control := http.NewResponseController(w)
 	_ = control.SetReadDeadline(time.Now().Add(min(timeout, g.Config.DefaultTimeout)))
 	_ = control.SetWriteDeadline(time.Now().Add(timeout + dispatch.WriteGrace)) // applies until the next request
-	body, rest, st := g.readBody(w, r, maxStreamed)
+	body, rest, st := g.readBody(w, r, client, maxStreamed)
 	g.Admission.Budget(who).Charge(budget.Bytes(len(r.RequestURI))) // Calls.Finish charges for the body
 	if st != nil {
 		g.respondEarly(w, r, func() { fail(w, st) })
@@ -187,7 +192,9 @@ func (g *Handler) respondEarly(w http.ResponseWriter, r *http.Request, respond f
 }
 
 // readBody reads the request body, or the beginning of a streamed one, and fails if it exceeds its limit.
-func (g *Handler) readBody(w http.ResponseWriter, r *http.Request, maxStreamed int64) (body []byte, rest io.Reader, _ *status.Status) {
+func (g *Handler) readBody(
+	w http.ResponseWriter, r *http.Request, client *dispatch.Client, maxStreamed int64,
+) (body []byte, rest io.Reader, _ *status.Status) {
 	if r.Body == http.NoBody { // saves every GET a buffer
 		return nil, nil, nil
 	}
@@ -200,7 +207,7 @@ func (g *Handler) readBody(w http.ResponseWriter, r *http.Request, maxStreamed i
 	if maxStreamed > 0 {
 		first = io.LimitReader(whole, dispatch.SmallBytes)
 	}
-	body, err := g.Memory.ReadAll(dispatch.ClientOf(r.Context(), r.RemoteAddr), first)
+	body, err := g.Memory.ReadAll(client, first)
 	if err != nil {
 		return nil, nil, dispatch.BodyError(err)
 	}
@@ -218,7 +225,7 @@ func checkRequest(r *http.Request) *status.Status {
 // checkOwnHeaders rejects a value of OwnHeaders that is not valid in gRPC metadata.
 func checkOwnHeaders(h http.Header) *status.Status {
 	for _, name := range dispatch.OwnHeaders {
-		for _, v := range h.Values(name) {
+		for _, v := range h[name] {
 			if !dispatch.Printable(v) {
 				return dispatch.NotPrintable(name)
 			}
@@ -231,6 +238,9 @@ func checkOwnHeaders(h http.Header) *status.Status {
 func checkURL(u *url.URL) *status.Status {
 	if !utf8.ValidString(u.Path) {
 		return rpcstatus.New(codes.InvalidArgument, "", nil, "the path is not valid UTF-8")
+	}
+	if u.RawQuery == "" {
+		return nil
 	}
 	values, err := url.ParseQuery(u.RawQuery)
 	if err != nil {

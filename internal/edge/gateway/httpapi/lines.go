@@ -54,7 +54,7 @@ func (g *Handler) serveSubscription(w http.ResponseWriter, r *http.Request, m *d
 	if st == nil {
 		// No body is expected. Read it anyway, so that a client that announces one and never sends
 		// it times out.
-		_, _, st = g.readBody(w, r, 0)
+		_, _, st = g.readBody(w, r, dispatch.ClientOf(ctx, r.RemoteAddr), 0)
 	}
 	if st != nil {
 		fail(w, st)

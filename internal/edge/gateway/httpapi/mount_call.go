@@ -29,9 +29,7 @@ func (g *Handler) serveRoute(w http.ResponseWriter, r *http.Request, m *dispatch
 		g.serveTransfer(w, r, m, c, in)
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, in.timeout)
-	defer cancel()
-	respondToRoute(w, c, g.callRoute(ctx, m, c))
+	respondToRoute(w, c, g.callRoute(ctx, m, c, in.client, in.timeout))
 }
 
 // serveTransfer is serveRoute for a route that streams its request or its response.
@@ -51,7 +49,7 @@ func (g *Handler) serveTransfer(w http.ResponseWriter, r *http.Request, m *dispa
 		cfg.Check = func() error { return check(caller, m.Name) }
 	}
 	ctx, c.Transfer = dispatch.NewTransfer(ctx, cfg)
-	call := g.callRoute(ctx, m, c)
+	call := g.callRoute(ctx, m, c, in.client, 0)
 	switch sending, receiving := c.Transfer.Close(); {
 	case sending && (call.Status != nil || c.Err != nil): // an interceptor may have dropped the error
 		dispatch.EntryOf(r.Context()).SetEnd(call.Status.Code())
@@ -68,7 +66,9 @@ func (g *Handler) serveTransfer(w http.ResponseWriter, r *http.Request, m *dispa
 	}
 }
 
-func (g *Handler) callRoute(ctx context.Context, m *dispatch.Method, c *dispatch.RouteCall) *dispatch.RequestCtx {
+func (g *Handler) callRoute(
+	ctx context.Context, m *dispatch.Method, c *dispatch.RouteCall, client *dispatch.Client, timeout time.Duration,
+) *dispatch.RequestCtx {
 	// The route's contract may give these headers another meaning, so only its handler gets them.
 	own := *c.Request
 	own.Header = own.Header.Clone()
@@ -76,7 +76,8 @@ func (g *Handler) callRoute(ctx context.Context, m *dispatch.Method, c *dispatch
 		own.Header.Del(name)
 	}
 	ctx = context.WithValue(ctx, dispatch.RouteCallKey{}, c)
-	return g.ServeWeb(ctx, &own, m, frame.JSON, c.Body, nil) // the codec only estimates the memory of the body
+	// The codec only estimates the memory of the body.
+	return g.ServeWeb(ctx, dispatch.WebCall{Request: &own, Client: client, Method: m, Codec: frame.JSON, Body: c.Body, Timeout: timeout})
 }
 
 // respondToRoute sends the whole response of a finished call.

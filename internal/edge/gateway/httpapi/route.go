@@ -34,6 +34,8 @@ type Handler struct {
 	serving func() bool
 	openapi func() []byte // nil if no service has an OpenAPI document
 	mux     *runtime.ServeMux
+	// fixed has those routes of mux whose paths have no variables. mux would try every route in turn.
+	fixed   map[fixedRoute]runtime.HandlerFunc
 	connect *connectServer
 	// slowHolders is dispatch.TransferConfig.SlowHolders.
 	slowHolders chan struct{}
@@ -41,6 +43,8 @@ type Handler struct {
 	builtins map[string]http.HandlerFunc
 	api      http.Handler
 }
+
+type fixedRoute struct{ verb, path string }
 
 // NewHandler returns the HTTP handler. All methods must already be registered.
 func NewHandler(c *dispatch.Calls, s *Sockets, services []dispatch.Service, document func() []byte, serving func() bool) (*Handler, error) {
@@ -97,6 +101,7 @@ func (g *Handler) newMux() (*runtime.ServeMux, error) {
 		rule *httprule.Rule
 	}
 	routes := map[string]route{}
+	g.fixed = map[fixedRoute]runtime.HandlerFunc{}
 	var errs []error
 	for _, m := range g.Methods {
 		for _, r := range m.Rules {
@@ -120,7 +125,11 @@ func (g *Handler) newMux() (*runtime.ServeMux, error) {
 	// The router tries the most recently added route first.
 	for _, order := range slices.Backward(slices.Sorted(maps.Keys(routes))) {
 		r := routes[order]
-		if err := mux.HandlePath(r.verb, r.rule.Path, g.route(r.m, r.rule)); err != nil {
+		handler := g.route(r.m, r.rule)
+		if !strings.ContainsAny(r.rule.Path, "{*%") {
+			g.fixed[fixedRoute{r.verb, r.rule.Path}] = handler
+		}
+		if err := mux.HandlePath(r.verb, r.rule.Path, handler); err != nil {
 			errs = append(errs, fmt.Errorf("%s: path %q: %w", r.m.Name[1:], r.rule.Path, err))
 		}
 	}
@@ -182,10 +191,10 @@ func (g *Handler) withoutTrailingSlash(r *http.Request) *http.Request {
 func (g *Handler) serveMethod(
 	w http.ResponseWriter, r *http.Request, m *dispatch.Method, rule *httprule.Rule, in received, decode func(any) error,
 ) {
-	ctx, cancel := context.WithTimeout(r.Context(), in.timeout)
-	defer cancel()
-	ctx, cookies := g.withCookies(ctx)
-	call := g.ServeWeb(ctx, r, m, frame.JSON, in.body, decode)
+	ctx, cookies := g.withCookies(r.Context())
+	call := g.ServeWeb(ctx, dispatch.WebCall{
+		Request: r, Client: in.client, Method: m, Codec: frame.JSON, Body: in.body, Decode: decode, Timeout: in.timeout,
+	})
 	set := dispatch.ToMetadata(call.ResponseHeader)
 	dispatch.SetReturned(w.Header(), set)
 	safe := r.Method == http.MethodGet || r.Method == http.MethodHead
