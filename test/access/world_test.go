@@ -130,8 +130,10 @@ func (w *world) methods(t *testing.T) (all []protoreflect.MethodDescriptor) {
 		t.Fatal(err)
 	}
 	for _, s := range response.GetListServicesResponse().GetService() {
-		// The clock has no data, and the shared stream is one of the protocols.
-		if s.GetName() == edgev1.ClockService_ServiceDesc.ServiceName || s.GetName() == edgev1.CallService_ServiceDesc.ServiceName {
+		// The clock has no data, and the shared stream and the queue are protocols.
+		switch s.GetName() {
+		case edgev1.ClockService_ServiceDesc.ServiceName, edgev1.CallService_ServiceDesc.ServiceName,
+			edgev1.QueueService_ServiceDesc.ServiceName:
 			continue
 		}
 		d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(s.GetName()))

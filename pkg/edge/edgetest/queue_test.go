@@ -97,9 +97,10 @@ func TestQueueGoesOnOnlyAfterFinalOutcome(t *testing.T) {
 	if got, last, err := runQueue(t.Context(), staff, createPlayer("g", "g"), expired); len(got) != 1 || !last {
 		t.Errorf("before a write whose time is up: got %v, last %t (%v)", got, last, err)
 	}
-	viewer := e.As(e.Token(auth.Principal{Name: "bob", Role: auth.Viewer})).Connect()
-	if got, _, err := runQueue(t.Context(), viewer, createPlayer("i", "i")); err == nil && got[0] != codes.PermissionDenied {
-		t.Errorf("a viewer's write got %v", got)
+	user := e.As(e.Token(auth.Principal{Name: "bob"})).Connect()
+	got, _, err := runQueue(t.Context(), user, &edgev1.Envelope{Method: rpgv1.RpgService_FundCharacter_FullMethodName})
+	if !slices.Equal(got, []codes.Code{codes.PermissionDenied}) {
+		t.Errorf("an end user's call of a method for staff got %v (%v)", got, err)
 	}
 }
 

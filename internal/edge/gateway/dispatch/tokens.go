@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -57,7 +58,7 @@ type NoStaff struct{}
 // Authenticate implements Authenticator.
 func (NoStaff) Authenticate(context.Context, auth.Credentials) (auth.Principal, error) {
 	return auth.Principal{}, txn.Errorf(errcode.Unauthenticated,
-		"only the application's own tokens are accepted, and only by its API; staff need edge.auth in the platform file")
+		"these credentials are not accepted, and no staff can sign in%s", staffnote.New("staff need edge.auth in the platform file"))
 }
 
 // Now implements Authenticator.
