@@ -47,7 +47,7 @@ import (
 // The limits for one trade. They include the storage worker and the history. A trade allocates 8,200 to 9,000 bytes,
 // depending on how often the timing of the batches makes their buffers grow.
 const (
-	maxAllocations = 66
+	maxAllocations = 64
 	maxHeapBytes   = 9500
 	maxKafkaBytes  = 650
 )
