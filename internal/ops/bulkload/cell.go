@@ -105,10 +105,10 @@ func (s *cells) messageParser(c *column, message protoreflect.MessageDescriptor)
 func (s *cells) stringParser(c *column) parser {
 	var respell func(string) (string, error)
 	switch typ := c.sqlType.GetType(); {
-	case len(c.sqlType.GetLabels()) > 0 && !strings.HasSuffix(typ, "[]"):
-		respell = func(text string) (string, error) { return labelOf(text, c.sqlType.GetLabels()), nil }
 	case c.form == nil, strings.HasPrefix(typ, "character"), typ == "public.citext":
 		return c.parseText
+	case len(c.sqlType.GetLabels()) > 0 && !strings.HasSuffix(typ, "[]"):
+		respell = func(text string) (string, error) { return labelOf(text, c.sqlType.GetLabels()), nil }
 	case strings.HasSuffix(typ, "[]"):
 	case typ == pgtype.Smallint, typ == pgtype.Integer, typ == pgtype.Bigint:
 		respell = s.integer
@@ -136,7 +136,7 @@ func (s *cells) stringParser(c *column) parser {
 func (c *column) parseText(_ draft, text string, exact bool) (_ protoreflect.Value, err error) {
 	switch {
 	case !exact && isRounded(text):
-		err = errRounded
+		err = fmt.Errorf("%w; if this text is meant, load the row from JSON", errRounded)
 	case strings.IndexByte(text, 0) >= 0:
 		err = errors.New("a text cannot have a NUL character; remove it")
 	case c.form != nil:

@@ -180,7 +180,8 @@ func (r *reader) fit(key string, instance proto.Message) error {
 		return nil
 	}
 	field := r.message.Fields().ByName(protoreflect.Name(txn.AsError(err).Details[errdetail.Field]))
-	if field != nil && !instance.ProtoReflect().Has(field) {
+	canBeEmpty := field != nil && (field.HasPresence() || field.Kind() == protoreflect.StringKind) // unlike a zero
+	if canBeEmpty && !instance.ProtoReflect().Has(field) {
 		return fmt.Errorf("%s is empty, but the field is not optional; fill in a value", field.Name())
 	}
 	return err

@@ -149,6 +149,7 @@ func TestCellsAreReadByTheTypeOfTheirField(t *testing.T) {
 		{Format{}, "day", "2031-05-06 00:00:00", `"day":"2031-05-06"`},
 		{Format{}, "day", "2031-05-06 07:00:00", "remove the time of day"},
 		{Format{DateOrder: "dmy"}, "day", "06/05/2031", `"day":"2031-05-06"`},
+		{Format{DateOrder: "mdy"}, "day", "25.05.2031", "write a date that exists"},
 		{Format{}, "opens", "9:30", `"opens":"09:30:00"`},
 		{Format{}, "tags", `["a", "b"]`, `"tags":["a","b"]`},
 		{Format{}, "tags", "a, b", "as JSON"},

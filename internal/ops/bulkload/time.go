@@ -14,14 +14,19 @@ import (
 const localLayout = "2006-01-02T15:04:05.999999999"
 
 var (
-	// clearDates are the layouts that can be read in only one way. Points are used only with the day first.
+	// clearDates are the layouts that can be read in only one way.
 	clearDates = []string{
-		time.DateOnly, "2006-1-2", "2006/1/2", "2006.1.2", "20060102", "2.1.2006",
+		time.DateOnly, "2006-1-2", "2006/1/2", "2006.1.2", "20060102",
 		"2 Jan 2006", "2-Jan-2006", "2 January 2006", "Jan 2, 2006", "January 2, 2006",
 	}
-	orderedDates = map[string][]string{"dmy": {"2/1/2006", "2-1-2006"}, "mdy": {"1/2/2006", "1-2-2006", "1.2.2006"}}
-	clocks       = []string{time.TimeOnly, "15:04", "3:04:05PM", "3:04PM"} // Parse also accepts fractions of a second
-	offsets      = []string{"Z07:00", "Z07", "Z0700", "Z07:00:00"}
+	// orderedDates has the other layouts of each Format.DateOrder. The locales that use points put the day first.
+	orderedDates = map[string][]string{
+		"":    {"2.1.2006"},
+		"dmy": {"2/1/2006", "2-1-2006", "2.1.2006"},
+		"mdy": {"1/2/2006", "1-2-2006", "1.2.2006"},
+	}
+	clocks  = []string{time.TimeOnly, "15:04", "3:04:05PM", "3:04PM"} // Parse also accepts fractions of a second
+	offsets = []string{"Z07:00", "Z07", "Z0700", "Z07:00:00"}
 
 	// dateAndTime splits a text into its date, its time of day, and its offset.
 	dateAndTime = regexp.MustCompile(`(?i)^(.*?)(?:(?:T|,? +)(\d\d?:[\d:.,]+(?: ?[AP]M)?) ?(Z|UTC|GMT|[+-][\d:]+)?)?$`)
