@@ -17,4 +17,4 @@ export type { Session } from "./session.js";
 export type { FollowOptions } from "./streams.js";
 export type { TokenProvider } from "./tokens.js";
 export type { AccountOptions, AccountResult, User } from "./user.js";
-export type { WriteSnapshot, WriteState } from "./write-tracker.js";
+export { type WriteSnapshot, type WriteState, WriteTracker } from "./write-tracker.js";
