@@ -293,6 +293,29 @@ func TestExpiryReturnsWhatWasNotFilled(t *testing.T) {
 	v.has("anna", "HE3", 14)
 }
 
+func TestMarketOrderTakesTheBestPricesAndNeverRests(t *testing.T) {
+	v := newVenue(t, fakeBank{}, 1000, 10)
+	atMarket := func(in *pb.PlaceOrderRequest) *pb.PlaceOrderRequest {
+		in.AtMarket = true
+		return in
+	}
+	v.place("anna", sell(2, 100)).Ok()
+	v.place("anna", sell(3, 300)).Ok()
+	v.place("bert", atMarket(buy(1, 100))).Rejected(errcode.InvalidArgument, "no price")
+	v.place("bert", buy(1, 0)).Rejected(errcode.InvalidArgument, "$0.01 to $10000000.00")
+	v.place("bert", atMarket(buy(5, 0))).Rejected(errcode.FailedPrecondition, "the balance is $8.00, and cannot change by -$9.00")
+	v.place("bert", atMarket(buy(4, 0))).Ok()
+	v.has("bert", usd, 200)
+	v.place("bert", buy(2, 50)).Ok()
+	v.place("anna", buy(1, 60)).Ok()
+	order, _ := v.place("anna", atMarket(sell(5, 0))).Ok().Result()
+	if order.Quantity != 2 || order.Remaining != 0 || order.OwnCanceled != 1 {
+		t.Errorf("got %v, want 2 filled, and her own bid and the rest canceled", order)
+	}
+	v.has("anna", "HE3", 3)
+	v.has("anna", usd, 1900)
+}
+
 // After an outage, an order can arrive before the call that expires another.
 func TestOverdueOrderDoesNotTrade(t *testing.T) {
 	v := newVenue(t, fakeBank{}, 1000, 10)

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -39,7 +40,7 @@ func TestBrowserTradesOnExchange(t *testing.T) {
 		time.Sleep(100 * time.Second) // the price chart needs a history
 	}
 
-	p := &gamePage{t, browser.New(t)}
+	p := &gamePage{t, browser.New(t, "status of 400")} // an order is refused
 	visit := func(addr string, width int64) {
 		if err := chromedp.Do(p.ctx, chromedp.EmulateViewport(width, 900, chromedp.EmulateScale(1.5)),
 			chromedp.Navigate("http://"+addr)); err != nil {
@@ -69,7 +70,7 @@ func TestBrowserTradesOnExchange(t *testing.T) {
 	p.click("#sign-in button")
 	p.await("#user", "alice")
 	p.click("#markets button:first-child")
-	p.click("#deposit")
+	p.doubleClick("#deposit")
 	p.await("#balances .row:first-child", "USD250,000.00")
 	p.eval(`window.prompt = () => "alice@example.com"; ""`)
 	p.click("#withdraw")
@@ -80,7 +81,7 @@ func TestBrowserTradesOnExchange(t *testing.T) {
 		p.fill("[name=quantity]", quantity)
 		p.fill("[name=price]", price)
 		p.fill("[name=lifetime]", lifetime)
-		p.click("#place")
+		p.doubleClick("#place") // the orders and balances would show a second one
 	}
 	place("buy", "10", "1.00", "0")
 	p.await("#orders .row span:nth-child(2)", "1.00")
@@ -88,10 +89,14 @@ func TestBrowserTradesOnExchange(t *testing.T) {
 	p.click("#orders button")
 	p.await("#orders .row")
 	p.await("#balances .row:first-child", "USD249,000.00")
+	place("buy", "1000000", "999.00", "0")
+	p.await("#notice", "the balance is $249000.00, and cannot change by -$999000000.00")
 	place("buy", "5", "999.00", "0")
 	p.until("the bought units", `return /,005/.test(document.querySelector("#balances").textContent)`)
 
-	if *screenshots != "" {
+	if *screenshots == "" {
+		tradeInQuietMarket(p, at.HTTP, place)
+	} else {
 		for i, offset := range []float64{0.9, -0.65, 0.55, -0.4, -1.1, 1.35} {
 			price := p.eval(fmt.Sprintf(`(+document.querySelector("#last").textContent + %v).toFixed(2)`, offset))
 			place(map[bool]string{true: "sell", false: "buy"}[offset > 0], fmt.Sprint(40+25*i), price, fmt.Sprint(i%2*3600))
@@ -104,4 +109,39 @@ func TestBrowserTradesOnExchange(t *testing.T) {
 	if bots.ended() {
 		t.Error("the bots have stopped")
 	}
+}
+
+// tradeInQuietMarket checks that the page explains what the rules do to orders, in a market without bots.
+func tradeInQuietMarket(p *gamePage, addr string, place func(side, quantity, price, lifetime string)) {
+	asStaff := func(method, body string) {
+		response, err := http.Post("http://"+addr+"/exchange.v1.Exchange/"+method, "application/json", strings.NewReader(body))
+		if err != nil {
+			p.t.Fatal(err)
+		}
+		_ = response.Body.Close()
+		if response.StatusCode != http.StatusOK {
+			p.t.Fatalf("%s: %s", method, response.Status)
+		}
+	}
+	says := func(pattern string) {
+		p.until("the notice "+pattern, "return /"+pattern+`/.test(document.querySelector("#notice").textContent)`)
+	}
+	asStaff("CreateMarket", `{"id": "AAA"}`)
+	asStaff("Deposit", `{"owner": "sam", "funds": {"asset": "AAA", "amount": 103}}`)
+	for range 103 {
+		asStaff("PlaceOrder", `{"owner": "sam", "market": "AAA", "side": "SELL", "price": 100, "quantity": 1}`)
+	}
+	p.until("the new market", `const tab = [...document.querySelectorAll("#markets button")].find((b) => b.textContent === "AAA");
+		tab?.click(); return tab !== undefined`)
+	place("buy", "150", "1.00", "0")
+	says("Filled 100 of 150 .* The other 50 were canceled")
+	place("buy", "1", "0.50", "0")
+	says("Filled 0 of 1 .* The rest is in the book")
+	place("sell", "1", "0.40", "0")
+	says("It canceled 1 of your own orders")
+	p.click("#orders button")
+	p.await("#orders .row")
+	p.fill("[name=kind]", "market")
+	place("buy", "5", "", "0")
+	says("Filled 3 of 5 .* because a market order")
 }

@@ -16,6 +16,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -44,8 +45,9 @@ func TestBrowsersTradeWhileEdgesAreKilled(t *testing.T) {
 	alice, bob := f.signIn("alice"), f.signIn("bob")
 	alice.recruit("Brock")
 	bob.recruit("Thora")
-	bob.click("#characters .grant")
+	bob.doubleClick("#characters .grant") // the balances below would show a second grant
 	bob.await("#characters .purse", "100 gold10 gems")
+	f.joinWithAnotherSpelling()
 
 	f.killDuring("FundCharacter", whenSent, alice, "#characters .grant")
 	alice.await("#characters .purse", "100 gold10 gems")
@@ -107,6 +109,21 @@ func TestBrowsersTradeWhileEdgesAreKilled(t *testing.T) {
 	}
 }
 
+// joinWithAnotherSpelling signs in as Alice while no data can be loaded, and then recruits beside alice.
+func (f *fleet) joinWithAnotherSpelling() {
+	f.withheld.Store(true)
+	p := f.visit("Alice")
+	const emptyText = `return !document.querySelector("#game").hidden &&
+		getComputedStyle(document.querySelector("#characters"), "::before").content.includes(%q)`
+	p.until("the list has failed", fmt.Sprintf(emptyText, "cannot be loaded"))
+	f.withheld.Store(false)
+	p.until("the list is empty", fmt.Sprintf(emptyText, "You have no characters yet"))
+	p.recruit("Mira")
+	if err := chromedp.Do(p.ctx, chromedp.Navigate("about:blank")); err != nil {
+		f.t.Fatal(err)
+	}
+}
+
 // The example of the guide runs in Node.js, whose subscriptions use the Connect protocol. Its first edge is dead.
 func TestTypeScriptTour(t *testing.T) {
 	childproc.Need(t, "npm")
@@ -136,6 +153,8 @@ type fleet struct {
 	origins []string             // of the relays
 	trap    atomic.Pointer[trap] // nil unless a kill is pending
 	sockets atomic.Int64         // the number of WebSockets that were opened
+	// While withheld is true, the relays pass on no new request but those for the page and for tokens.
+	withheld atomic.Bool
 }
 
 // moment is a point in the life of a request.
@@ -192,6 +211,9 @@ func (f *fleet) relay(edge *process) http.Handler {
 		if edge.ended() { // another test may have taken its port
 			panic(http.ErrAbortHandler)
 		}
+		if f.withheld.Load() && !slices.Contains([]string{"/", "/play.js", "/play.css", "/dev/token"}, r.URL.Path) {
+			panic(http.ErrAbortHandler)
+		}
 		proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: edge.at.HTTP})
 		// Without a buffer, the edge has the whole request when WroteRequest is called.
 		proxy.Transport = &http.Transport{DisableKeepAlives: true, WriteBufferSize: 1}
@@ -238,6 +260,14 @@ type gamePage struct {
 
 func (f *fleet) signIn(name string) *gamePage {
 	f.t.Helper()
+	p := f.visit(name)
+	p.await("#connection.live", "Live at")
+	return p
+}
+
+// visit opens the page in a new browser, and submits a name.
+func (f *fleet) visit(name string) *gamePage {
+	f.t.Helper()
 	p := &gamePage{f.t, browser.New(f.t, "Failed to load resource", "WebSocket connection")}
 	if err := chromedp.Do(p.ctx, chromedp.Navigate(f.origins[0]+"/?"+url.Values{"edge": f.origins[1:]}.Encode())); err != nil {
 		f.t.Fatal(err)
@@ -246,7 +276,6 @@ func (f *fleet) signIn(name string) *gamePage {
 	p.picture("sign-in")
 	p.fill("#name", name)
 	p.click("#sign-in button")
-	p.await("#connection.live", "Live at")
 	return p
 }
 
@@ -269,13 +298,25 @@ func (p *gamePage) eval(js string) string {
 
 func (p *gamePage) fill(selector, text string) {
 	p.t.Helper()
-	p.eval(fmt.Sprintf(`{ const e = document.querySelector(%q); e.value = %q; e.dispatchEvent(new Event("input")); "" }`, selector, text))
+	p.eval(fmt.Sprintf(`{ const e = document.querySelector(%q); e.value = %q;
+		e.dispatchEvent(new Event("input", {bubbles: true})); "" }`, selector, text))
 }
 
 // click waits until a button is enabled, and clicks it.
 func (p *gamePage) click(selector string) {
 	p.t.Helper()
 	p.until("the button "+selector, fmt.Sprintf(`const e = document.querySelector(%q); e?.click(); return e !== null`, selector+":enabled"))
+}
+
+// doubleClick clicks whatever button the selector matches at each of two moments. The page's own timer sets the pause, so
+// that load on the machine cannot stretch it.
+func (p *gamePage) doubleClick(selector string) {
+	p.t.Helper()
+	p.until("the button "+selector, fmt.Sprintf(`const find = () => document.querySelector(%q);
+		if (!find() || find().disabled) return false;
+		find().click();
+		setTimeout(() => find()?.click(), 300);
+		return true`, selector))
 }
 
 // await waits until the selector matches one element for each prefix, and their texts start with these prefixes.

@@ -2,6 +2,8 @@
 package logic
 
 import (
+	"cmp"
+	"fmt"
 	"math"
 	"slices"
 	"time"
@@ -36,13 +38,18 @@ func Concerns(bank pb.WithdrawalHandler) []platform.Concern {
 // Exchange implements pb.ExchangeHandler.
 type Exchange struct{}
 
-// PlaceOrder takes the funds that the order can cost, and then matches it.
+// PlaceOrder takes the funds that the order can cost, and then matches it. A market order has the price 0.
 func (Exchange) PlaceOrder(tx txn.Tx, in *pb.PlaceOrderRequest) (*pb.Order, error) {
 	if in.Side != pb.Side_BUY && in.Side != pb.Side_SELL {
 		return nil, txn.Errorf(errcode.InvalidArgument, "the side must be BUY or SELL")
 	}
-	if min(in.Price, in.Quantity) < 1 || max(in.Price, in.Quantity) > Limit {
-		return nil, txn.Errorf(errcode.InvalidArgument, "the price and the quantity must be 1 to %d", Limit)
+	switch {
+	case in.Quantity < 1 || in.Quantity > Limit:
+		return nil, txn.Errorf(errcode.InvalidArgument, "the quantity must be 1 to %d", Limit)
+	case in.AtMarket && in.Price != 0:
+		return nil, txn.Errorf(errcode.InvalidArgument, "a market order has no price")
+	case !in.AtMarket && (in.Price < 1 || in.Price > Limit):
+		return nil, txn.Errorf(errcode.InvalidArgument, "the price must be %s to %s", format(Dollars, 1), format(Dollars, Limit))
 	}
 	market, err := pb.Markets(tx).Admit(in.Market, &emptypb.Empty{}).Get()
 	if err != nil {
@@ -55,11 +62,20 @@ func (Exchange) PlaceOrder(tx txn.Tx, in *pb.PlaceOrderRequest) (*pb.Order, erro
 	if _, err := pb.Accounts(tx).Debit(order.Owner, held(order)).Get(); err != nil {
 		return nil, err
 	}
-	if err := match(tx, order); err != nil || order.Remaining == 0 {
-		return order, err
+	ownCanceled, err := match(tx, order)
+	if err == nil && order.Remaining > 0 {
+		order, err = addToBook(tx, order, in.Lifetime)
 	}
-	if in.Lifetime > 0 {
-		expires := tx.Now().Add(time.Duration(in.Lifetime) * time.Second)
+	if err != nil {
+		return nil, err
+	}
+	order.OwnCanceled = ownCanceled
+	return order, nil
+}
+
+func addToBook(tx txn.Tx, order *pb.Order, lifetime uint32) (*pb.Order, error) {
+	if lifetime > 0 {
+		expires := tx.Now().Add(time.Duration(lifetime) * time.Second)
 		order.Expires = timestamppb.New(expires)
 		cancel := pb.ExchangeCancelOrder(&pb.CancelOrderRequest{Id: order.Id})
 		pb.Orders(tx).ScheduleCall(order.Id, "expiry", cancel.At(expires))
@@ -77,25 +93,27 @@ func (Exchange) CancelOrder(tx txn.Tx, in *pb.CancelOrderRequest) (*pb.Order, er
 }
 
 // match trades an order with the other side of the book, best price first and then oldest first, at the book's prices.
-func match(tx txn.Tx, taker *pb.Order) error {
+// It returns the number of the taker's own orders that it has canceled.
+func match(tx txn.Tx, taker *pb.Order) (ownCanceled int32, _ error) {
 	orders := pb.Orders(tx)
-	book := orders.Asks(taker.Market).AtMost(taker.Price)
+	book := orders.Asks(taker.Market).AtMost(cmp.Or(taker.Price, Limit))
 	if taker.Side == pb.Side_SELL {
 		book = orders.Bids(taker.Market).AtLeast(taker.Price)
 	}
 	matches := 0
 	for maker, err := range book.All() {
 		if err != nil {
-			return err
+			return 0, err
 		}
 		// Cancel the rest, which would cross the book. An error would leave a wall of tiny orders in place forever.
 		if matches == MaxMatches {
-			release(tx, taker)
-			taker.Quantity -= taker.Remaining
-			taker.Remaining = 0
+			cancelRest(tx, taker)
 			break
 		}
 		matches++
+		if maker.Owner == taker.Owner {
+			ownCanceled++
+		}
 		// Users cannot trade with themselves, nor with an order whose expiry is overdue.
 		if maker.Owner != taker.Owner && (maker.Expires == nil || maker.Expires.AsTime().After(tx.Now())) {
 			trade := &pb.Trade{
@@ -117,10 +135,21 @@ func match(tx txn.Tx, taker *pb.Order) error {
 			break
 		}
 	}
-	return nil
+	if taker.Price == 0 {
+		cancelRest(tx, taker)
+	}
+	return ownCanceled, nil
 }
 
-// fill pays the owner of an order for a trade. A buyer also gets back what the order held above the trade's price.
+// cancelRest reduces an order that is not in the book to what has been filled.
+func cancelRest(tx txn.Tx, order *pb.Order) {
+	release(tx, order)
+	order.Quantity -= order.Remaining
+	order.Remaining = 0
+}
+
+// fill pays the owner of an order for a trade. A buyer also gets back what the order held above the trade's price. A
+// market order has held nothing, so its buyer pays here, and the whole order fails if the dollars run out.
 func fill(tx txn.Tx, order *pb.Order, t *pb.Trade) {
 	order.Remaining -= t.Quantity
 	value := t.Price * t.Quantity
@@ -159,8 +188,8 @@ func owner(tx txn.Tx, requested string) string {
 
 // Deposit opens the account if it is the user's first.
 func (Exchange) Deposit(tx txn.Tx, in *pb.DepositRequest) (*pb.Account, error) {
-	if amount := in.Funds.GetAmount(); amount < 1 || amount > Limit {
-		return nil, txn.Errorf(errcode.InvalidArgument, "the amount must be 1 to %d", Limit)
+	if asset, amount := in.Funds.GetAsset(), in.Funds.GetAmount(); amount < 1 || amount > Limit {
+		return nil, txn.Errorf(errcode.InvalidArgument, "the amount must be %s to %s", format(asset, 1), format(asset, Limit))
 	}
 	pb.Accounts(tx).Ensure(&pb.Account{Id: in.Owner})
 	return pb.Accounts(tx).Credit(in.Owner, in.Funds).Get()
@@ -209,10 +238,22 @@ func add(a *pb.Account, asset string, amount int64) error {
 	}
 	balance := a.Balances[i]
 	if balance.Amount+amount < 0 { // a sum that overflows is negative too
-		return txn.Errorf(errcode.FailedPrecondition, "the %s balance is %d, and cannot change by %d", asset, balance.Amount, amount)
+		return txn.Errorf(errcode.FailedPrecondition, "the balance is %s, and cannot change by %s",
+			format(asset, balance.Amount), format(asset, amount))
 	}
 	balance.Amount += amount
 	return nil
+}
+
+// format writes an amount for people, who would take cents for dollars.
+func format(asset string, amount int64) string {
+	switch {
+	case asset != Dollars:
+		return fmt.Sprintf("%d %s", amount, asset)
+	case amount < 0:
+		return fmt.Sprintf("-$%d.%02d", -(amount / 100), -(amount % 100))
+	}
+	return fmt.Sprintf("$%d.%02d", amount/100, amount%100)
 }
 
 type market struct{}

@@ -1,6 +1,6 @@
 import { EdgeClient } from "@rocketcycle/client";
 import { startTerminal } from "./terminal.js";
-import { byId, report } from "./view.js";
+import { byId, notify } from "./view.js";
 
 /** developmentToken stands in for an identity provider. Only an edge in development mode issues these tokens. */
 async function developmentToken(user: string, role?: string): Promise<string> {
@@ -17,15 +17,20 @@ const connect = (user: string, role?: string) => new EdgeClient({ urls: [locatio
 /** Without a token, the page is an anonymous user: it sees the markets, but cannot trade. */
 let stop = startTerminal(new EdgeClient({ urls: [location.origin] }));
 
-async function signIn(user: string): Promise<string> {
-  await developmentToken(user);
+async function signIn(user: string): Promise<void> {
+  try {
+    await developmentToken(user);
+  } catch (error) {
+    notify((error as Error).message, false);
+    return;
+  }
   sessionStorage.setItem("user", user); // per tab, so that two tabs can be two users
   Object.assign(byId("user"), { textContent: user, title: "Sign out", onclick: signOut });
   byId("welcome").hidden = true;
   byId("funds").hidden = false;
   stop();
   stop = startTerminal(connect(user), { user, staff: connect("bank", "submitter") });
-  return `Signed in as ${user}. Deposit adds play money.`;
+  notify(`Signed in as ${user}. Deposit adds play money.`, true);
 }
 
 function signOut(): void {
@@ -36,12 +41,12 @@ function signOut(): void {
 const form = byId<HTMLFormElement>("sign-in");
 form.onsubmit = (event) => {
   event.preventDefault();
-  void report(signIn(form.user.value.trim()));
+  void signIn(form.user.value.trim());
 };
 byId("user").onclick = () => form.user.focus();
 byId("unbuilt").remove();
 byId("terminal").hidden = false;
 const user = sessionStorage.getItem("user");
 if (user) {
-  void report(signIn(user));
+  void signIn(user);
 }

@@ -3,7 +3,7 @@ import type { EdgeClient, LiveListQuery } from "@rocketcycle/client";
 import { drawCandles, drawDepth, type Level } from "./charts.js";
 import * as pb from "./gen/exchange/v1/exchange_pb.js";
 import { showMeters } from "./meters.js";
-import { byId, clock, dollars, element, percent, report, row, units } from "./view.js";
+import { byId, clock, dollars, element, notify, percent, row, units, writer } from "./view.js";
 
 /** The page follows this many of the best orders on each side of the book. */
 const bookLimit = 400;
@@ -19,6 +19,13 @@ export function startTerminal(edge: EdgeClient, trader?: { user: string; staff: 
   const redraws = new Map<string, () => void>();
   const closers = new Map<string, () => void>();
   const troubles = new Map<string, string>(); // the lists that are not live, and why
+  // The cancel buttons share a writer, because the second click of a double click may hit the next order's.
+  const writes = {
+    place: writer(edge, "#place"),
+    cancel: writer(edge, "#orders button"),
+    deposit: writer(trader?.staff ?? edge, "#deposit"),
+    withdraw: writer(edge, "#withdraw"),
+  };
   let markets: pb.Market[] = [];
   let current = "";
 
@@ -111,7 +118,9 @@ export function startTerminal(edge: EdgeClient, trader?: { user: string; staff: 
 
   function showTicket(): void {
     ticket.className = ticket.side.value;
-    byId("value").textContent = `$${dollars(100 * ticket.price.value * ticket.quantity.value)}`;
+    const atMarket = ticket.kind.value === "market";
+    ticket.price.disabled = ticket.lifetime.disabled = atMarket;
+    byId("value").textContent = atMarket ? "At the best prices" : `$${dollars(100 * ticket.price.value * ticket.quantity.value)}`;
     byId("place").textContent = `${ticket.side.value === "buy" ? "Buy" : "Sell"} ${current}`;
   }
 
@@ -130,8 +139,8 @@ export function startTerminal(edge: EdgeClient, trader?: { user: string; staff: 
 
   function showOrders(orders: pb.Order[]): void {
     const rows = orders.map((order) => {
-      const cancel = Object.assign(element("button", "", "×"), { ariaLabel: "Cancel" });
-      cancel.onclick = () => report(exchange.cancelOrder({ id: order.id }).then(() => "Canceled."));
+      const cancel = Object.assign(element("button", "", "×"), { ariaLabel: "Cancel", disabled: writes.cancel.busy() });
+      cancel.onclick = () => writes.cancel.run(() => exchange.cancelOrder({ id: order.id }).then(() => "Canceled."));
       const title = element("b", "", `${order.side === pb.Side.BUY ? "Buy" : "Sell"} ${order.market}`);
       const filled = `${units(order.quantity - order.remaining)} / ${units(order.quantity)}`;
       return row(sideOf(order), 0, title, dollars(order.price), filled, element("small", "", order.expires ? clock(order.expires.seconds) : "Never"), cancel);
@@ -140,26 +149,25 @@ export function startTerminal(edge: EdgeClient, trader?: { user: string; staff: 
   }
 
   async function place(): Promise<string> {
-    if (!user) {
-      byId<HTMLFormElement>("sign-in").user.focus();
-      return "Sign in first. Any name will do.";
-    }
+    const atMarket = ticket.kind.value === "market";
+    const quantity = BigInt(ticket.quantity.valueAsNumber);
     const started = performance.now();
-    const { quantity, remaining } = await exchange.placeOrder({
+    const order = await exchange.placeOrder({
       market: current,
       side: ticket.side.value === "buy" ? pb.Side.BUY : pb.Side.SELL,
-      price: BigInt(Math.round(100 * ticket.price.value)),
-      quantity: BigInt(ticket.quantity.valueAsNumber),
-      lifetime: Number(ticket.lifetime.value),
+      quantity,
+      ...(atMarket ? { atMarket } : { price: BigInt(Math.round(100 * ticket.price.value)), lifetime: Number(ticket.lifetime.value) }),
     });
-    const took = `${units(performance.now() - started)} ms`;
-    return `Filled ${units(quantity - remaining)} of ${units(quantity)} in ${took}.${remaining ? " The rest is in the book." : ""}`;
+    return describe(order, quantity, performance.now() - started);
   }
 
   /** Only staff may deposit, so this uses a development token with a staff role. */
   async function deposit(): Promise<string> {
-    for (const funds of [{ asset: "USD", amount: 250_000_00n }, ...[...tabs.keys()].map((asset) => ({ asset, amount: 1000n }))]) {
-      await trader?.staff.service(pb.Exchange).deposit({ owner: user, funds });
+    const all = [{ asset: "USD", amount: 250_000_00n }, ...[...tabs.keys()].map((asset) => ({ asset, amount: 1000n }))];
+    for (const funds of all) {
+      await trader?.staff.service(pb.Exchange).deposit({ owner: user, funds }).catch((error) => {
+        throw funds === all[0] ? error : new Error("The dollars were deposited, but perhaps not every asset.");
+      });
     }
     return "Deposited $250,000, and 1,000 of each asset.";
   }
@@ -167,13 +175,18 @@ export function startTerminal(edge: EdgeClient, trader?: { user: string; staff: 
   ticket.oninput = showTicket;
   ticket.onsubmit = (event) => {
     event.preventDefault();
-    void report(place());
+    if (user) {
+      writes.place.run(place);
+    } else {
+      byId<HTMLFormElement>("sign-in").user.focus();
+      notify("Sign in first. Any name will do.", false);
+    }
   };
-  byId("deposit").onclick = () => report(deposit());
+  byId("deposit").onclick = () => writes.deposit.run(deposit);
   byId("withdraw").onclick = () => {
     const address = prompt("Withdraw $1,000 to this address. The bank refuses one without an @.", `${user}@example.com`);
     if (address !== null) {
-      void report(exchange.withdraw({ address, funds: { asset: "USD", amount: 1000_00n } }).then(() => `Paid $1,000 to ${address}.`));
+      writes.withdraw.run(() => exchange.withdraw({ address, funds: { asset: "USD", amount: 1000_00n } }).then(() => `Paid $1,000 to ${address}.`));
     }
   };
 
@@ -184,6 +197,22 @@ export function startTerminal(edge: EdgeClient, trader?: { user: string; staff: 
     closers.forEach((close) => close());
     edge.close();
   };
+}
+
+/** describe says what has become of an order for the given quantity. The response's quantity omits a canceled rest. */
+function describe(order: pb.Order, asked: bigint, tookMs: number): string {
+  const sentences = [`Filled ${units(order.quantity - order.remaining)} of ${units(asked)} in ${units(tookMs)} ms.`];
+  if (order.remaining > 0n) {
+    sentences.push("The rest is in the book.");
+  }
+  if (order.quantity < asked) {
+    const reason = order.price === 0n ? "a market order takes only what the best 100 orders offer" : "an order meets at most 100 others";
+    sentences.push(`The other ${units(asked - order.quantity)} were canceled, because ${reason}.`);
+  }
+  if (order.ownCanceled > 0) {
+    sentences.push(`It canceled ${order.ownCanceled} of your own orders, because you cannot trade with yourself.`);
+  }
+  return sentences.join(" ");
 }
 
 const sideOf = (of?: { side: pb.Side }) => (of?.side === pb.Side.SELL ? "sell" : "buy");

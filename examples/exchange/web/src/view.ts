@@ -1,4 +1,4 @@
-import { CommittedError, UnknownOutcomeError } from "@rocketcycle/client";
+import { type EdgeClient, WriteTracker } from "@rocketcycle/client";
 
 export const byId = <T extends HTMLElement = HTMLElement>(id: string) => document.getElementById(id) as T;
 
@@ -27,19 +27,29 @@ export const clock = (seconds: number | bigint) => new Date(1000 * Number(second
 
 let hiding: ReturnType<typeof setTimeout> | undefined;
 
-/** report shows the outcome of a request for a few seconds. */
-export async function report(outcome: Promise<string>): Promise<void> {
-  const notice = byId("notice");
-  [notice.className, notice.textContent] = await outcome.then(
-    (text): [string, string] => ["buy", text],
-    (error): [string, string] => {
-      if (error instanceof CommittedError) {
-        return ["buy", "Done."]; // only the response was lost
-      }
-      const unknown = error instanceof UnknownOutcomeError;
-      return ["sell", unknown ? "No response. The request may still take effect." : (error.rawMessage ?? error.message)];
-    },
-  );
+/** notify shows a message. Good news disappears after a few seconds, and anything else stays until the next message. */
+export function notify(text: string, good: boolean): void {
+  Object.assign(byId("notice"), { className: good ? "buy" : "sell", textContent: text });
   clearTimeout(hiding);
-  hiding = setTimeout(() => notice.replaceChildren(), 4000);
+  if (good) {
+    hiding = setTimeout(() => byId("notice").replaceChildren(), 6000);
+  }
+}
+
+/** A write whose result is the message to show. */
+type Send = () => Promise<string>;
+
+/** writer makes the writes of the buttons that a selector matches. It ignores a double click, and shows their state. */
+export function writer(edge: EdgeClient, selector: string): { run: (send: Send) => void; busy: () => boolean } {
+  const tracker = new WriteTracker<[], string>();
+  let shown = tracker.snapshot().state;
+  tracker.subscribe(() => {
+    const { state, busy, message, value } = tracker.snapshot();
+    document.querySelectorAll<HTMLButtonElement>(selector).forEach((button) => (button.disabled = busy));
+    if (state !== shown) {
+      shown = state;
+      notify(state === "done" ? (value ?? "Done.") : message, state === "done");
+    }
+  });
+  return { run: (send) => void tracker.run(edge.connection, send, []), busy: () => tracker.snapshot().busy };
 }

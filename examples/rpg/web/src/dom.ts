@@ -11,30 +11,18 @@ export function element(tag: string, className: string, ...children: (Node | str
   return e;
 }
 
-/** button creates a button that is disabled while its action runs. */
-export function button(label: string, className: string, action: () => Promise<unknown>): HTMLElement {
+export function button(label: string, className: string, onClick: () => void): HTMLButtonElement {
   const b = element("button", className, label) as HTMLButtonElement;
   b.type = "button";
-  b.onclick = () => void disabling(b, action);
+  b.onclick = onClick;
   return b;
 }
 
-/** onSubmit handles a form, and disables its submit button while the action runs. */
-export function onSubmit(id: string, action: () => Promise<unknown>): void {
-  const form = byId<HTMLFormElement>(id);
-  form.onsubmit = (event) => {
+export function onSubmit(id: string, action: () => void): void {
+  byId<HTMLFormElement>(id).onsubmit = (event) => {
     event.preventDefault();
-    void disabling(form.querySelector("button") as HTMLButtonElement, action);
+    action();
   };
-}
-
-async function disabling(b: HTMLButtonElement, action: () => Promise<unknown>): Promise<void> {
-  b.disabled = true;
-  try {
-    await action();
-  } finally {
-    b.disabled = false;
-  }
 }
 
 /**

@@ -1,8 +1,8 @@
 import type { Client } from "@connectrpc/connect";
-import { type EdgeClient, type EdgeError, type LiveList, type Row } from "@rocketcycle/client";
-import { act } from "./activity.js";
+import { Code, type EdgeClient, EdgeError, type LiveList, type Row } from "@rocketcycle/client";
+import { Action } from "./activity.js";
 import { connect } from "./connect.js";
-import { button, byId, element, keyed, onSubmit } from "./dom.js";
+import { byId, element, keyed, onSubmit } from "./dom.js";
 import { type OfferView, RpgService } from "./gen/rpg/v1/edge_pb.js";
 import { type Character, CharacterSchema, type Currency, PlayerSchema, type TradeSide } from "./gen/rpg/v1/model_pb.js";
 
@@ -14,15 +14,21 @@ export class Game {
   readonly #edge: EdgeClient;
   readonly #rpg: Client<typeof RpgService>;
   readonly #staff: Client<typeof RpgService>;
-  /** All attempts to create the user's player share this idempotency key. */
-  #playerKey: string | undefined;
+  readonly #actions: Record<"recruit" | "offer" | "answer" | "grant", Action>;
   #partner: LiveList<typeof CharacterSchema> | undefined;
 
   constructor(user: string) {
     this.#user = user;
     this.#edge = connect(user);
     this.#rpg = this.#edge.service(RpgService);
-    this.#staff = connect("game-master", "submitter").service(RpgService);
+    const staff = connect("game-master", "submitter");
+    this.#staff = staff.service(RpgService);
+    this.#actions = {
+      recruit: new Action(this.#edge, "recruit"),
+      offer: new Action(this.#edge, "offer"),
+      answer: new Action(this.#edge, "answer"),
+      grant: new Action(staff, "grant"),
+    };
   }
 
   start(): void {
@@ -41,9 +47,13 @@ export class Game {
     });
     received.subscribe(({ value }) => showReceived(value?.offers ?? []));
     sent.subscribe(({ value }) => showSent(value?.offers ?? []));
-    const panels = [characters, received, sent];
-    for (const panel of panels) {
-      panel.subscribe(() => this.#showConnection(panels.map((p) => p.snapshot())));
+    const panels = { characters, received, sent };
+    for (const [id, panel] of Object.entries(panels)) {
+      panel.subscribe(() => {
+        const { state, error } = panel.snapshot();
+        byId(id).dataset["state"] = error ? "failed" : state; // only a live panel may say that it is empty
+        this.#showConnection(Object.values(panels).map((p) => p.snapshot()));
+      });
     }
 
     onSubmit("recruit", () => this.#recruit(valueOf("fullname")));
@@ -72,39 +82,52 @@ export class Game {
     this.#partner?.subscribe(({ state, rows }) => state === "closed" || showChoices("to", rows));
   }
 
-  async #recruit(fullname: string): Promise<void> {
+  #recruit(fullname: string): void {
     let playerId: string | undefined; // kept, so that a retry sends the same request
-    const done = await act(this.#edge, `Recruit ${fullname}`, async (options) => {
-      playerId ??= await this.#playerId();
+    this.#actions.recruit.run(`Recruit ${fullname}`, async (options) => {
+      playerId ??= await this.#playerId().catch((error: EdgeError) => {
+        throw new Error(`Nobody was recruited, because your player is not ready: ${error.rawMessage}`);
+      });
       await this.#rpg.createCharacter({ character: { playerId, fullname } }, options);
+      if (valueOf("fullname") === fullname) {
+        byId<HTMLFormElement>("recruit").reset();
+      }
     });
-    if (done) {
-      byId<HTMLFormElement>("recruit").reset();
+  }
+
+  /**
+   * Returns the user's player, which it creates on first use. Alice and alice are two users, but usernames ignore case,
+   * so the later player's gets a number.
+   */
+  async #playerId(): Promise<string> {
+    for (let n = 1; ; n++) {
+      // This also finds the player if another tab has just taken the username for it.
+      const { rows } = await this.#edge.list(PlayerSchema, { filter: { owner: this.#user }, pageSize: 1 });
+      const username = n === 1 ? this.#user : `${this.#user} (${n})`;
+      try {
+        return rows[0]?.key ?? (await this.#rpg.createPlayer({ player: { username, active: true } })).id;
+      } catch (error) {
+        if (!(error instanceof EdgeError && error.code === Code.AlreadyExists)) {
+          throw error;
+        }
+      }
     }
   }
 
-  /** Returns the user's player, which it creates on first use. */
-  async #playerId(): Promise<string> {
-    const { rows } = await this.#edge.list(PlayerSchema, { filter: { owner: this.#user }, pageSize: 1 });
-    const key = await this.#edge.newIdempotencyKey();
-    this.#playerKey ??= key;
-    const headers = { "idempotency-key": this.#playerKey };
-    return rows[0]?.key ?? (await this.#rpg.createPlayer({ player: { username: this.#user, active: true } }, { headers })).id;
-  }
-
-  #offer(): Promise<boolean> {
+  #offer(): void {
     const side = (character: string, amount: string) => ({
       characterId: valueOf(character),
       currency: { [valueOf(`${amount}-unit`)]: BigInt(byId<HTMLInputElement>(amount).valueAsNumber) },
     });
     const trade = { lhs: side("from", "give"), rhs: side("to", "get") };
-    return act(this.#edge, `Send an offer to ${valueOf("partner")}`, (options) => this.#rpg.createOffer(trade, options));
+    this.#actions.offer.run(`Send an offer to ${valueOf("partner")}`, (options) => this.#rpg.createOffer(trade, options));
   }
 
   #characterCard({ id, fullname, currency }: Character): HTMLElement {
     const amount = (unit: string, n = 0n) => element("span", "amount", element("b", unit, String(n)), ` ${unit}`);
-    const grant = button("Grant", "grant", () =>
-      act(this.#edge, `Grant funds to ${fullname}, as staff`, (options) => this.#staff.fundCharacter({ id, currency: { gold: 100n, faction0: 10n } }, options)),
+    const request = { id, currency: { gold: 100n, faction0: 10n } };
+    const grant = this.#actions.grant.button("Grant", "grant", () =>
+      this.#actions.grant.run(`Grant funds to ${fullname}, as staff`, (options) => this.#staff.fundCharacter(request, options)),
     );
     grant.title = "Add 100 gold and 10 gems. Only staff may do that, so this uses a development token with a staff role.";
     const purse = element("p", "purse", amount("gold", currency?.gold), amount("gems", currency?.faction0));
@@ -117,8 +140,11 @@ export class Game {
     const terms = element("p", "terms", "You give ", element("b", "", describe(mine)), " and get ", element("b", "", describe(theirs)));
     const names = received ? [rhsName, lhsName] : [lhsName, rhsName];
     const between = element("small", "", names.map((name) => name || "a deleted character").join(" ⇄ "));
+    const { answer } = this.#actions;
     const action = (label: string, className: string, method: "acceptOffer" | "cancelOffer") =>
-      button(label, className, () => act(this.#edge, `${label} the offer ${received ? "from" : "to"} ${other}`, (options) => this.#rpg[method]({ id }, options)));
+      answer.button(label, className, () =>
+        answer.run(`${label} the offer ${received ? "from" : "to"} ${other}`, (options) => this.#rpg[method]({ id }, options)),
+      );
     const actions = received
       ? [action("Accept", "accept primary", "acceptOffer"), action("Decline", "cancel", "cancelOffer")]
       : [action("Withdraw", "cancel", "cancelOffer")];

@@ -12,7 +12,7 @@ function play(user: string): void {
   new Game(user).start();
 }
 
-onSubmit("sign-in", async () => {
+async function signIn(): Promise<void> {
   const user = byId<HTMLInputElement>("name").value.trim();
   try {
     await developmentToken(user);
@@ -20,9 +20,13 @@ onSubmit("sign-in", async () => {
     byId("sign-in-error").textContent = (error as Error).message;
     return;
   }
-  sessionStorage.setItem(storageKey, user);
-  play(user);
-});
+  if (!byId("sign-in").hidden) { // a double click gets here twice
+    sessionStorage.setItem(storageKey, user);
+    play(user);
+  }
+}
+
+onSubmit("sign-in", () => void signIn());
 
 byId("sign-out").onclick = () => {
   sessionStorage.removeItem(storageKey);

@@ -136,7 +136,9 @@ type PlaceOrderRequest struct {
 	Price    int64                  `protobuf:"varint,4,opt,name=price,proto3" json:"price,omitempty"`
 	Quantity int64                  `protobuf:"varint,5,opt,name=quantity,proto3" json:"quantity,omitempty"`
 	// The order expires after this many seconds. Zero means never.
-	Lifetime      uint32 `protobuf:"varint,6,opt,name=lifetime,proto3" json:"lifetime,omitempty"`
+	Lifetime uint32 `protobuf:"varint,6,opt,name=lifetime,proto3" json:"lifetime,omitempty"`
+	// A market order has no price. It trades at the best prices in the book, and its rest is canceled.
+	AtMarket      bool `protobuf:"varint,7,opt,name=at_market,json=atMarket,proto3" json:"at_market,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -211,6 +213,13 @@ func (x *PlaceOrderRequest) GetLifetime() uint32 {
 		return x.Lifetime
 	}
 	return 0
+}
+
+func (x *PlaceOrderRequest) GetAtMarket() bool {
+	if x != nil {
+		return x.AtMarket
+	}
+	return false
 }
 
 type CancelOrderRequest struct {
@@ -487,16 +496,18 @@ func (x *Market) GetSequence() int64 {
 
 // Order is an open order. It holds the funds that its remaining quantity can cost.
 type Order struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Owner         string                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
-	Market        string                 `protobuf:"bytes,3,opt,name=market,proto3" json:"market,omitempty"`
-	Side          Side                   `protobuf:"varint,4,opt,name=side,proto3,enum=exchange.v1.Side" json:"side,omitempty"`
-	Price         int64                  `protobuf:"varint,5,opt,name=price,proto3" json:"price,omitempty"`
-	Quantity      int64                  `protobuf:"varint,6,opt,name=quantity,proto3" json:"quantity,omitempty"`
-	Remaining     int64                  `protobuf:"varint,7,opt,name=remaining,proto3" json:"remaining,omitempty"`
-	Sequence      int64                  `protobuf:"varint,8,opt,name=sequence,proto3" json:"sequence,omitempty"`
-	Expires       *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=expires,proto3" json:"expires,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Id        string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Owner     string                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	Market    string                 `protobuf:"bytes,3,opt,name=market,proto3" json:"market,omitempty"`
+	Side      Side                   `protobuf:"varint,4,opt,name=side,proto3,enum=exchange.v1.Side" json:"side,omitempty"`
+	Price     int64                  `protobuf:"varint,5,opt,name=price,proto3" json:"price,omitempty"`
+	Quantity  int64                  `protobuf:"varint,6,opt,name=quantity,proto3" json:"quantity,omitempty"`
+	Remaining int64                  `protobuf:"varint,7,opt,name=remaining,proto3" json:"remaining,omitempty"`
+	Sequence  int64                  `protobuf:"varint,8,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	Expires   *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=expires,proto3" json:"expires,omitempty"`
+	// In the response to PlaceOrder, the number of the owner's older orders that it has met, and therefore canceled.
+	OwnCanceled   int32 `protobuf:"varint,10,opt,name=own_canceled,json=ownCanceled,proto3" json:"own_canceled,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -592,6 +603,13 @@ func (x *Order) GetExpires() *timestamppb.Timestamp {
 		return x.Expires
 	}
 	return nil
+}
+
+func (x *Order) GetOwnCanceled() int32 {
+	if x != nil {
+		return x.OwnCanceled
+	}
+	return 0
 }
 
 // Trade records a match. Only its two parties see the names in it.
@@ -788,14 +806,15 @@ const file_exchange_v1_exchange_proto_rawDesc = "" +
 	"\x1aexchange/v1/exchange.proto\x12\vexchange.v1\x1a\x1bgoogle/protobuf/empty.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"P\n" +
 	"\x0eDepositRequest\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12(\n" +
-	"\x05funds\x18\x02 \x01(\v2\x12.exchange.v1.FundsR\x05funds\"\xb6\x01\n" +
+	"\x05funds\x18\x02 \x01(\v2\x12.exchange.v1.FundsR\x05funds\"\xd3\x01\n" +
 	"\x11PlaceOrderRequest\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x16\n" +
 	"\x06market\x18\x02 \x01(\tR\x06market\x12%\n" +
 	"\x04side\x18\x03 \x01(\x0e2\x11.exchange.v1.SideR\x04side\x12\x14\n" +
 	"\x05price\x18\x04 \x01(\x03R\x05price\x12\x1a\n" +
 	"\bquantity\x18\x05 \x01(\x03R\bquantity\x12\x1a\n" +
-	"\blifetime\x18\x06 \x01(\rR\blifetime\"$\n" +
+	"\blifetime\x18\x06 \x01(\rR\blifetime\x12\x1b\n" +
+	"\tat_market\x18\a \x01(\bR\batMarket\"$\n" +
 	"\x12CancelOrderRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"5\n" +
 	"\x05Funds\x12\x14\n" +
@@ -812,7 +831,7 @@ const file_exchange_v1_exchange_proto_rawDesc = "" +
 	"\x06Market\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
-	"\bsequence\x18\x03 \x01(\x03R\bsequence:\v\xa2\x86\x19\a\x82\x01\x04\b\x018\x01\"\xce\x03\n" +
+	"\bsequence\x18\x03 \x01(\x03R\bsequence:\v\xa2\x86\x19\a\x82\x01\x04\b\x018\x01\"\xf9\x03\n" +
 	"\x05Order\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x16\n" +
@@ -822,7 +841,9 @@ const file_exchange_v1_exchange_proto_rawDesc = "" +
 	"\bquantity\x18\x06 \x01(\x03R\bquantity\x12\x1c\n" +
 	"\tremaining\x18\a \x01(\x03R\tremaining\x12\x1a\n" +
 	"\bsequence\x18\b \x01(\x03R\bsequence\x124\n" +
-	"\aexpires\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\aexpires:\xb5\x01\xa2\x86\x19\xb0\x01\x12\x06ordersJ\x13market, side, priceJ\x1cowner, market, sequence descR0\n" +
+	"\aexpires\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\x12)\n" +
+	"\fown_canceled\x18\n" +
+	" \x01(\x05B\x06\xaa\x86\x19\x02\x18\x01R\vownCanceled:\xb5\x01\xa2\x86\x19\xb0\x01\x12\x06ordersJ\x13market, side, priceJ\x1cowner, market, sequence descR0\n" +
 	"\x04bids\x12\x06market\x1a\n" +
 	"price desc\x1a\bsequence\"\n" +
 	"side = BUYR,\n" +

@@ -1009,7 +1009,7 @@ func ExchangeDeposit(in *DepositRequest) txn.TypedStep[*Account] {
 
 // ExchangePlaceOrder returns a step that calls the function PlaceOrder.
 //
-// Matches a limit order against the book, settles its trades, and leaves the rest in the book.
+// Matches an order against the book, and settles its trades. The rest of a limit order stays in the book.
 func ExchangePlaceOrder(in *PlaceOrderRequest) txn.TypedStep[*Order] {
 	return txn.Invoke[*Order](txn.Function{Name: "exchange.v1.Exchange.PlaceOrder"}, in)
 }
@@ -1033,7 +1033,7 @@ func ExchangeWithdraw(in *Withdrawal) txn.TypedStep[*Withdrawal] {
 type ExchangeHandler interface {
 	// Credits funds that have arrived at the bank. Only staff may do that.
 	Deposit(tx txn.Tx, in *DepositRequest) (*Account, error)
-	// Matches a limit order against the book, settles its trades, and leaves the rest in the book.
+	// Matches an order against the book, and settles its trades. The rest of a limit order stays in the book.
 	PlaceOrder(tx txn.Tx, in *PlaceOrderRequest) (*Order, error)
 	// Removes an order from the book, and returns its funds.
 	CancelOrder(tx txn.Tx, in *CancelOrderRequest) (*Order, error)

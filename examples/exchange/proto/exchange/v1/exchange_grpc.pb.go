@@ -40,7 +40,7 @@ type ExchangeClient interface {
 	CreateMarket(ctx context.Context, in *Market, opts ...grpc.CallOption) (*Market, error)
 	// Credits funds that have arrived at the bank. Only staff may do that.
 	Deposit(ctx context.Context, in *DepositRequest, opts ...grpc.CallOption) (*Account, error)
-	// Matches a limit order against the book, settles its trades, and leaves the rest in the book.
+	// Matches an order against the book, and settles its trades. The rest of a limit order stays in the book.
 	PlaceOrder(ctx context.Context, in *PlaceOrderRequest, opts ...grpc.CallOption) (*Order, error)
 	// Removes an order from the book, and returns its funds.
 	CancelOrder(ctx context.Context, in *CancelOrderRequest, opts ...grpc.CallOption) (*Order, error)
@@ -117,7 +117,7 @@ type ExchangeServer interface {
 	CreateMarket(context.Context, *Market) (*Market, error)
 	// Credits funds that have arrived at the bank. Only staff may do that.
 	Deposit(context.Context, *DepositRequest) (*Account, error)
-	// Matches a limit order against the book, settles its trades, and leaves the rest in the book.
+	// Matches an order against the book, and settles its trades. The rest of a limit order stays in the book.
 	PlaceOrder(context.Context, *PlaceOrderRequest) (*Order, error)
 	// Removes an order from the book, and returns its funds.
 	CancelOrder(context.Context, *CancelOrderRequest) (*Order, error)

@@ -47,6 +47,7 @@ func (m *PlaceOrderRequest) CloneVT() *PlaceOrderRequest {
 	r.Price = m.Price
 	r.Quantity = m.Quantity
 	r.Lifetime = m.Lifetime
+	r.AtMarket = m.AtMarket
 	if len(m.unknownFields) > 0 {
 		r.unknownFields = make([]byte, len(m.unknownFields))
 		copy(r.unknownFields, m.unknownFields)
@@ -175,6 +176,7 @@ func (m *Order) CloneVT() *Order {
 	r.Remaining = m.Remaining
 	r.Sequence = m.Sequence
 	r.Expires = (*timestamppb.Timestamp)((*timestamppb1.Timestamp)(m.Expires).CloneVT())
+	r.OwnCanceled = m.OwnCanceled
 	if len(m.unknownFields) > 0 {
 		r.unknownFields = make([]byte, len(m.unknownFields))
 		copy(r.unknownFields, m.unknownFields)
@@ -276,6 +278,9 @@ func (this *PlaceOrderRequest) EqualVT(that *PlaceOrderRequest) bool {
 		return false
 	}
 	if this.Lifetime != that.Lifetime {
+		return false
+	}
+	if this.AtMarket != that.AtMarket {
 		return false
 	}
 	return string(this.unknownFields) == string(that.unknownFields)
@@ -462,6 +467,9 @@ func (this *Order) EqualVT(that *Order) bool {
 	if !(*timestamppb1.Timestamp)(this.Expires).EqualVT((*timestamppb1.Timestamp)(that.Expires)) {
 		return false
 	}
+	if this.OwnCanceled != that.OwnCanceled {
+		return false
+	}
 	return string(this.unknownFields) == string(that.unknownFields)
 }
 
@@ -625,6 +633,16 @@ func (m *PlaceOrderRequest) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.AtMarket {
+		i--
+		if m.AtMarket {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x38
 	}
 	if m.Lifetime != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Lifetime))
@@ -937,6 +955,11 @@ func (m *Order) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.OwnCanceled != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.OwnCanceled))
+		i--
+		dAtA[i] = 0x50
+	}
 	if m.Expires != nil {
 		size, err := (*timestamppb1.Timestamp)(m.Expires).MarshalToSizedBufferVT(dAtA[:i])
 		if err != nil {
@@ -1202,6 +1225,9 @@ func (m *PlaceOrderRequest) SizeVT() (n int) {
 	if m.Lifetime != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.Lifetime))
 	}
+	if m.AtMarket {
+		n += 2
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -1336,6 +1362,9 @@ func (m *Order) SizeVT() (n int) {
 	if m.Expires != nil {
 		l = (*timestamppb1.Timestamp)(m.Expires).SizeVT()
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.OwnCanceled != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.OwnCanceled))
 	}
 	n += len(m.unknownFields)
 	return n
