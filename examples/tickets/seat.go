@@ -1,12 +1,18 @@
 package main
 
 import (
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 
 	pb "github.com/rocketcycle/rocketcycle/examples/tickets/proto/tickets/v1"
 )
+
+const holdTime = 15 * time.Minute
 
 // Seat implements pb.SeatHandler.
 type Seat struct{ Payments *Provider }
@@ -18,18 +24,19 @@ func (Seat) ValidateCreate(_ concern.Context, s *pb.Seat) error {
 	return nil
 }
 
-func (Seat) Hold(_ concern.Context, s *pb.Seat, in *pb.Customer) (*pb.Seat, error) {
+func (Seat) Hold(ctx concern.Context, s *pb.Seat, in *pb.Customer) (*pb.Seat, error) {
 	if s.State != pb.Seat_FREE {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "seat %s is taken", s.Id)
 	}
 	s.State, s.Holder = pb.Seat_HELD, in.GetName()
+	s.HeldUntil = timestamppb.New(ctx.EffectiveTime().Add(holdTime))
 	return s, nil
 }
 
 // DropHold does nothing if the customer has begun to pay, or no longer holds the seat.
 func (Seat) DropHold(_ concern.Context, s *pb.Seat, in *pb.Customer) (*pb.Seat, error) {
 	if s.State == pb.Seat_HELD && s.Holder == in.GetName() {
-		s.State, s.Holder = pb.Seat_FREE, ""
+		s.State, s.Holder, s.HeldUntil = pb.Seat_FREE, "", nil
 	}
 	return s, nil
 }
@@ -39,7 +46,7 @@ func (Seat) Claim(_ concern.Context, s *pb.Seat, in *pb.Customer) (*pb.Seat, err
 	if s.State != pb.Seat_FREE && !mine {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "seat %s is taken", s.Id)
 	}
-	s.State, s.Holder = pb.Seat_PAYING, in.GetName()
+	s.State, s.Holder, s.HeldUntil = pb.Seat_PAYING, in.GetName(), nil
 	return s, nil
 }
 

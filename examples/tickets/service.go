@@ -15,6 +15,18 @@ import (
 // Service implements pb.TicketsServiceHandler.
 type Service struct{}
 
+// AddShow creates a show with all of its seats, or nothing.
+func (Service) AddShow(tx txn.Tx, in *pb.AddShowRequest) (*pb.Show, error) {
+	if in.GetShow() == nil {
+		return nil, txn.Errorf(errcode.InvalidArgument, "the show is missing")
+	}
+	show := pb.Shows(tx).Create(in.GetShow())
+	for _, seat := range in.GetSeats() {
+		pb.Seats(tx).Create(&pb.Seat{Id: seat.GetId(), ShowId: in.GetShow().GetId(), Price: seat.GetPrice()})
+	}
+	return show.Get()
+}
+
 func (Service) Reserve(tx txn.Tx, in *pb.ReserveRequest) (*pb.Reservation, error) {
 	count := int(in.GetCount())
 	if count < 1 || count > 10 {
@@ -31,7 +43,7 @@ func (Service) Reserve(tx txn.Tx, in *pb.ReserveRequest) (*pb.Reservation, error
 	customer := &pb.Customer{Name: tx.Caller().Name}
 	for _, id := range ids {
 		seats.Hold(id, customer)
-		seats.ScheduleCall(id, "expiry", pb.SeatDropHold(id, customer).At(tx.Now().Add(15*time.Minute)))
+		seats.ScheduleCall(id, "expiry", pb.SeatDropHold(id, customer).At(tx.Now().Add(holdTime)))
 	}
 	return &pb.Reservation{SeatIds: ids}, nil
 }

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/rocketcycle/rocketcycle/pkg/accounts/accountstest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
@@ -26,8 +27,9 @@ import (
 
 func TestHold(t *testing.T) {
 	seats, hold := concerntest.Of(pb.NewSeat(Seat{})), pb.SeatHold("a1", &pb.Customer{Name: "ann"})
+	until := timestamppb.New(concerntest.Epoch().Add(holdTime))
 	concerntest.Run(t, seats.Given(&pb.Seat{Id: "a1"}), hold).
-		Becomes(&pb.Seat{Id: "a1", State: pb.Seat_HELD, Holder: "ann"})
+		Becomes(&pb.Seat{Id: "a1", State: pb.Seat_HELD, Holder: "ann", HeldUntil: until})
 	concerntest.Run(t, seats.Given(&pb.Seat{Id: "a1", State: pb.Seat_SOLD}), hold).
 		Rejected(errcode.FailedPrecondition, "is taken")
 }
@@ -47,6 +49,15 @@ func TestReservationExpires(t *testing.T) {
 	concerntest.StartAs(t, r, bob, reserve).Rejected(errcode.FailedPrecondition)
 	r.Advance(15 * time.Minute)
 	concerntest.StartAs(t, r, bob, reserve).Ok()
+}
+
+func TestShowIsAddedWithAllSeatsOrNone(t *testing.T) {
+	r := newRunner(t)
+	in := &pb.AddShowRequest{Show: &pb.Show{Id: "othello"}, Seats: []*pb.Seat{{Id: "b1", Price: 9}, {Id: "b2"}}}
+	concerntest.Start(t, r, pb.TicketsServiceAddShow(in)).Rejected(errcode.InvalidArgument, "price")
+	in.Seats[1].Price = 9
+	concerntest.Start(t, r, pb.TicketsServiceAddShow(in)).Ok() // it would fail if the first had left anything
+	concerntest.StartAs(t, r, ann, pb.TicketsServiceReserve(&pb.ReserveRequest{ShowId: "othello", Count: 2})).Ok()
 }
 
 func TestDeclinedCardReleasesSeat(t *testing.T) {

@@ -136,6 +136,8 @@ func (s *bankSite) transferOnce() {
 	setOffline(b, false)
 	b.Await("#transfer output.done", "Done")
 	b.Await("#accounts", "ann 89 shop 61") // writes keep their order, so a second transfer of 10 would show
+	s.succeed("build/bank edge create account id=" + strings.Repeat("W", 30))
+	b.Await("#accounts", "WWW")
 	checkPage(b, "home")
 }
 

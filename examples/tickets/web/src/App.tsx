@@ -1,5 +1,5 @@
 import type { EdgeClient, User } from "@rocketcycle/client";
-import { useLiveList, useLogin } from "@rocketcycle/client/react";
+import { useConnection, useLiveList, useLogin } from "@rocketcycle/client/react";
 import { useState } from "react";
 import { accounts } from "./client";
 import { ShowSchema } from "./gen/tickets/v1/app_pb";
@@ -22,10 +22,12 @@ export function App() {
 
 function Shows({ edge, user }: { edge: EdgeClient; user: User }) {
   const shows = useLiveList(edge, ShowSchema, { limit: 20 });
+  const { offline } = useConnection(edge);
   const [chosen, choose] = useState<string>();
   const showId = chosen ?? shows.rows[0]?.key;
   return (
     <main>
+      <output id="offline">{offline && "You are offline. The seats may have changed."}</output>
       <nav id="shows">
         {shows.rows.map(({ key, value: show }) => (
           <button key={key} aria-pressed={key === showId} onClick={() => choose(key)}>{show.title}</button>

@@ -7,6 +7,11 @@ const showId = "tempest";
 /** Each row has a letter, a number of seats and a price. */
 const rows = [["a", 10, 80], ["b", 12, 80], ["c", 14, 60], ["d", 14, 60], ["e", 16, 45], ["f", 16, 45], ["g", 16, 30]] as const;
 
+// Seats of one price are reserved in the order of their keys, so the numbers need two digits.
+const seats = rows.flatMap(([letter, length, price]) =>
+  Array.from({ length }, (_, i) => ({ id: `${showId}-${letter}${String(i + 1).padStart(2, "0")}`, price: BigInt(price) })),
+);
+
 /** SampleShow offers to fill a theater. That works only in development, where a client without a token is an admin. */
 export function SampleShow({ shows, onAdded }: { shows: ListSnapshot<Show>; onAdded: (id: string) => void }) {
   const local = ["localhost", "127.0.0.1"].includes(location.hostname);
@@ -14,15 +19,10 @@ export function SampleShow({ shows, onAdded }: { shows: ListSnapshot<Show>; onAd
     return null;
   }
   const add = async () => {
-    const admin = new EdgeClient({ urls: [location.origin], ordered: false });
-    const tickets = admin.service(TicketsService);
+    const admin = new EdgeClient({ urls: [location.origin] });
     try {
-      await tickets.createShow({ id: showId, title: "The Tempest" });
+      await admin.service(TicketsService).addShow({ show: { id: showId, title: "The Tempest" }, seats });
       onAdded(showId);
-      for (const [letter, length, price] of rows) {
-        const ids = Array.from({ length }, (_, i) => `${showId}-${letter}${i + 1}`);
-        await Promise.all(ids.map((id) => tickets.createSeat({ id, showId, price: BigInt(price) })));
-      }
     } finally {
       admin.close();
     }

@@ -12,6 +12,7 @@ import (
 	_ "google.golang.org/genproto/googleapis/api/annotations"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -136,6 +137,7 @@ type Seat struct {
 	State         Seat_State             `protobuf:"varint,4,opt,name=state,proto3,enum=tickets.v1.Seat_State" json:"state,omitempty"`
 	Holder        string                 `protobuf:"bytes,5,opt,name=holder,proto3" json:"holder,omitempty"`
 	PaymentId     string                 `protobuf:"bytes,6,opt,name=payment_id,json=paymentId,proto3" json:"payment_id,omitempty"`
+	HeldUntil     *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=held_until,json=heldUntil,proto3" json:"held_until,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -210,6 +212,13 @@ func (x *Seat) GetPaymentId() string {
 		return x.PaymentId
 	}
 	return ""
+}
+
+func (x *Seat) GetHeldUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.HeldUntil
+	}
+	return nil
 }
 
 type Customer struct {
@@ -388,6 +397,58 @@ func (x *SeatSold) GetPrice() int64 {
 	return 0
 }
 
+type AddShowRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Show          *Show                  `protobuf:"bytes,1,opt,name=show,proto3" json:"show,omitempty"`
+	Seats         []*Seat                `protobuf:"bytes,2,rep,name=seats,proto3" json:"seats,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AddShowRequest) Reset() {
+	*x = AddShowRequest{}
+	mi := &file_tickets_v1_app_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AddShowRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AddShowRequest) ProtoMessage() {}
+
+func (x *AddShowRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_tickets_v1_app_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AddShowRequest.ProtoReflect.Descriptor instead.
+func (*AddShowRequest) Descriptor() ([]byte, []int) {
+	return file_tickets_v1_app_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *AddShowRequest) GetShow() *Show {
+	if x != nil {
+		return x.Show
+	}
+	return nil
+}
+
+func (x *AddShowRequest) GetSeats() []*Seat {
+	if x != nil {
+		return x.Seats
+	}
+	return nil
+}
+
 type SeatRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -397,7 +458,7 @@ type SeatRequest struct {
 
 func (x *SeatRequest) Reset() {
 	*x = SeatRequest{}
-	mi := &file_tickets_v1_app_proto_msgTypes[6]
+	mi := &file_tickets_v1_app_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -409,7 +470,7 @@ func (x *SeatRequest) String() string {
 func (*SeatRequest) ProtoMessage() {}
 
 func (x *SeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tickets_v1_app_proto_msgTypes[6]
+	mi := &file_tickets_v1_app_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -422,7 +483,7 @@ func (x *SeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SeatRequest.ProtoReflect.Descriptor instead.
 func (*SeatRequest) Descriptor() ([]byte, []int) {
-	return file_tickets_v1_app_proto_rawDescGZIP(), []int{6}
+	return file_tickets_v1_app_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *SeatRequest) GetId() string {
@@ -442,7 +503,7 @@ type ReserveRequest struct {
 
 func (x *ReserveRequest) Reset() {
 	*x = ReserveRequest{}
-	mi := &file_tickets_v1_app_proto_msgTypes[7]
+	mi := &file_tickets_v1_app_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -454,7 +515,7 @@ func (x *ReserveRequest) String() string {
 func (*ReserveRequest) ProtoMessage() {}
 
 func (x *ReserveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tickets_v1_app_proto_msgTypes[7]
+	mi := &file_tickets_v1_app_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -467,7 +528,7 @@ func (x *ReserveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveRequest.ProtoReflect.Descriptor instead.
 func (*ReserveRequest) Descriptor() ([]byte, []int) {
-	return file_tickets_v1_app_proto_rawDescGZIP(), []int{7}
+	return file_tickets_v1_app_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ReserveRequest) GetShowId() string {
@@ -493,7 +554,7 @@ type Reservation struct {
 
 func (x *Reservation) Reset() {
 	*x = Reservation{}
-	mi := &file_tickets_v1_app_proto_msgTypes[8]
+	mi := &file_tickets_v1_app_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -505,7 +566,7 @@ func (x *Reservation) String() string {
 func (*Reservation) ProtoMessage() {}
 
 func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_tickets_v1_app_proto_msgTypes[8]
+	mi := &file_tickets_v1_app_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -518,7 +579,7 @@ func (x *Reservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
 func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_tickets_v1_app_proto_rawDescGZIP(), []int{8}
+	return file_tickets_v1_app_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Reservation) GetSeatIds() []string {
@@ -538,7 +599,7 @@ type BuyRequest struct {
 
 func (x *BuyRequest) Reset() {
 	*x = BuyRequest{}
-	mi := &file_tickets_v1_app_proto_msgTypes[9]
+	mi := &file_tickets_v1_app_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -550,7 +611,7 @@ func (x *BuyRequest) String() string {
 func (*BuyRequest) ProtoMessage() {}
 
 func (x *BuyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tickets_v1_app_proto_msgTypes[9]
+	mi := &file_tickets_v1_app_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -563,7 +624,7 @@ func (x *BuyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BuyRequest.ProtoReflect.Descriptor instead.
 func (*BuyRequest) Descriptor() ([]byte, []int) {
-	return file_tickets_v1_app_proto_rawDescGZIP(), []int{9}
+	return file_tickets_v1_app_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *BuyRequest) GetSeatId() string {
@@ -589,7 +650,7 @@ type AvailabilityRequest struct {
 
 func (x *AvailabilityRequest) Reset() {
 	*x = AvailabilityRequest{}
-	mi := &file_tickets_v1_app_proto_msgTypes[10]
+	mi := &file_tickets_v1_app_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -601,7 +662,7 @@ func (x *AvailabilityRequest) String() string {
 func (*AvailabilityRequest) ProtoMessage() {}
 
 func (x *AvailabilityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tickets_v1_app_proto_msgTypes[10]
+	mi := &file_tickets_v1_app_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -614,7 +675,7 @@ func (x *AvailabilityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AvailabilityRequest.ProtoReflect.Descriptor instead.
 func (*AvailabilityRequest) Descriptor() ([]byte, []int) {
-	return file_tickets_v1_app_proto_rawDescGZIP(), []int{10}
+	return file_tickets_v1_app_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *AvailabilityRequest) GetShowId() string {
@@ -634,7 +695,7 @@ type Offer struct {
 
 func (x *Offer) Reset() {
 	*x = Offer{}
-	mi := &file_tickets_v1_app_proto_msgTypes[11]
+	mi := &file_tickets_v1_app_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -646,7 +707,7 @@ func (x *Offer) String() string {
 func (*Offer) ProtoMessage() {}
 
 func (x *Offer) ProtoReflect() protoreflect.Message {
-	mi := &file_tickets_v1_app_proto_msgTypes[11]
+	mi := &file_tickets_v1_app_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -659,7 +720,7 @@ func (x *Offer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offer.ProtoReflect.Descriptor instead.
 func (*Offer) Descriptor() ([]byte, []int) {
-	return file_tickets_v1_app_proto_rawDescGZIP(), []int{11}
+	return file_tickets_v1_app_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Offer) GetTitle() string {
@@ -685,7 +746,7 @@ type ReportRequest struct {
 
 func (x *ReportRequest) Reset() {
 	*x = ReportRequest{}
-	mi := &file_tickets_v1_app_proto_msgTypes[12]
+	mi := &file_tickets_v1_app_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -697,7 +758,7 @@ func (x *ReportRequest) String() string {
 func (*ReportRequest) ProtoMessage() {}
 
 func (x *ReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tickets_v1_app_proto_msgTypes[12]
+	mi := &file_tickets_v1_app_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -710,7 +771,7 @@ func (x *ReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRequest.ProtoReflect.Descriptor instead.
 func (*ReportRequest) Descriptor() ([]byte, []int) {
-	return file_tickets_v1_app_proto_rawDescGZIP(), []int{12}
+	return file_tickets_v1_app_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ReportRequest) GetShowId() string {
@@ -730,7 +791,7 @@ type Sales struct {
 
 func (x *Sales) Reset() {
 	*x = Sales{}
-	mi := &file_tickets_v1_app_proto_msgTypes[13]
+	mi := &file_tickets_v1_app_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -742,7 +803,7 @@ func (x *Sales) String() string {
 func (*Sales) ProtoMessage() {}
 
 func (x *Sales) ProtoReflect() protoreflect.Message {
-	mi := &file_tickets_v1_app_proto_msgTypes[13]
+	mi := &file_tickets_v1_app_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -755,7 +816,7 @@ func (x *Sales) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sales.ProtoReflect.Descriptor instead.
 func (*Sales) Descriptor() ([]byte, []int) {
-	return file_tickets_v1_app_proto_rawDescGZIP(), []int{13}
+	return file_tickets_v1_app_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Sales) GetTitle() string {
@@ -777,10 +838,10 @@ var File_tickets_v1_app_proto protoreflect.FileDescriptor
 const file_tickets_v1_app_proto_rawDesc = "" +
 	"\n" +
 	"\x14tickets/v1/app.proto\x12\n" +
-	"tickets.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"I\n" +
+	"tickets.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"I\n" +
 	"\x04Show\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x1e\n" +
-	"\x05title\x18\x02 \x01(\tB\b\xaa\x86\x19\x04 \x01@\x01R\x05title:\t\xa2\x86\x19\x05\x82\x01\x02\b\x01\"\xda\x02\n" +
+	"\x05title\x18\x02 \x01(\tB\b\xaa\x86\x19\x04 \x01@\x01R\x05title:\t\xa2\x86\x19\x05\x82\x01\x02\b\x01\"\x95\x03\n" +
 	"\x04Seat\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12#\n" +
 	"\ashow_id\x18\x02 \x01(\tB\n" +
@@ -789,7 +850,9 @@ const file_tickets_v1_app_proto_rawDesc = "" +
 	"\x05state\x18\x04 \x01(\x0e2\x16.tickets.v1.Seat.StateR\x05state\x12\x16\n" +
 	"\x06holder\x18\x05 \x01(\tR\x06holder\x12\x1d\n" +
 	"\n" +
-	"payment_id\x18\x06 \x01(\tR\tpaymentId\"1\n" +
+	"payment_id\x18\x06 \x01(\tR\tpaymentId\x129\n" +
+	"\n" +
+	"held_until\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\theldUntil\"1\n" +
 	"\x05State\x12\b\n" +
 	"\x04FREE\x10\x00\x12\b\n" +
 	"\x04HELD\x10\x01\x12\n" +
@@ -806,7 +869,10 @@ const file_tickets_v1_app_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"5\n" +
 	"\bSeatSold\x12\x14\n" +
 	"\x05price\x18\x01 \x01(\x03R\x05price:\x13\u0086\x19\x0f\n" +
-	"\rtickets.sales\"\x1d\n" +
+	"\rtickets.sales\"^\n" +
+	"\x0eAddShowRequest\x12$\n" +
+	"\x04show\x18\x01 \x01(\v2\x10.tickets.v1.ShowR\x04show\x12&\n" +
+	"\x05seats\x18\x02 \x03(\v2\x10.tickets.v1.SeatR\x05seats\"\x1d\n" +
 	"\vSeatRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"?\n" +
 	"\x0eReserveRequest\x12\x17\n" +
@@ -839,12 +905,13 @@ const file_tickets_v1_app_proto_rawDesc = "" +
 	"\x06Refund\x12\x10.tickets.v1.Card\x1a\x13.tickets.v1.Payment\"\b\xba\x86\x19\x04\x18\x01\"\x00\x125\n" +
 	"\x04Sell\x12\x13.tickets.v1.Payment\x1a\x10.tickets.v1.Seat\"\x06\xba\x86\x19\x02\x18\x01\x1a\n" +
 	"\xb2\x86\x19\x06\n" +
-	"\x04Seat2\xf8\x04\n" +
+	"\x04Seat2\xb7\x05\n" +
 	"\x0eTicketsService\x126\n" +
 	"\n" +
 	"CreateShow\x12\x10.tickets.v1.Show\x1a\x10.tickets.v1.Show\"\x04І\x19\x01\x126\n" +
 	"\n" +
-	"CreateSeat\x12\x10.tickets.v1.Seat\x1a\x10.tickets.v1.Seat\"\x04І\x19\x01\x12W\n" +
+	"CreateSeat\x12\x10.tickets.v1.Seat\x1a\x10.tickets.v1.Seat\"\x04І\x19\x01\x12=\n" +
+	"\aAddShow\x12\x1a.tickets.v1.AddShowRequest\x1a\x10.tickets.v1.Show\"\x04ʆ\x19\x00\x12W\n" +
 	"\bReadSeat\x12\x17.tickets.v1.SeatRequest\x1a\x10.tickets.v1.Seat\" І\x19\x02\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x10\x12\x0e/v1/seats/{id}\x12J\n" +
 	"\aReserve\x12\x1a.tickets.v1.ReserveRequest\x1a\x17.tickets.v1.Reservation\"\n" +
 	"ʆ\x19\x00\xf2\x86\x19\x020\x01\x12A\n" +
@@ -868,63 +935,70 @@ func file_tickets_v1_app_proto_rawDescGZIP() []byte {
 }
 
 var file_tickets_v1_app_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_tickets_v1_app_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_tickets_v1_app_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_tickets_v1_app_proto_goTypes = []any{
-	(Seat_State)(0),             // 0: tickets.v1.Seat.State
-	(*Show)(nil),                // 1: tickets.v1.Show
-	(*Seat)(nil),                // 2: tickets.v1.Seat
-	(*Customer)(nil),            // 3: tickets.v1.Customer
-	(*Card)(nil),                // 4: tickets.v1.Card
-	(*Payment)(nil),             // 5: tickets.v1.Payment
-	(*SeatSold)(nil),            // 6: tickets.v1.SeatSold
-	(*SeatRequest)(nil),         // 7: tickets.v1.SeatRequest
-	(*ReserveRequest)(nil),      // 8: tickets.v1.ReserveRequest
-	(*Reservation)(nil),         // 9: tickets.v1.Reservation
-	(*BuyRequest)(nil),          // 10: tickets.v1.BuyRequest
-	(*AvailabilityRequest)(nil), // 11: tickets.v1.AvailabilityRequest
-	(*Offer)(nil),               // 12: tickets.v1.Offer
-	(*ReportRequest)(nil),       // 13: tickets.v1.ReportRequest
-	(*Sales)(nil),               // 14: tickets.v1.Sales
+	(Seat_State)(0),               // 0: tickets.v1.Seat.State
+	(*Show)(nil),                  // 1: tickets.v1.Show
+	(*Seat)(nil),                  // 2: tickets.v1.Seat
+	(*Customer)(nil),              // 3: tickets.v1.Customer
+	(*Card)(nil),                  // 4: tickets.v1.Card
+	(*Payment)(nil),               // 5: tickets.v1.Payment
+	(*SeatSold)(nil),              // 6: tickets.v1.SeatSold
+	(*AddShowRequest)(nil),        // 7: tickets.v1.AddShowRequest
+	(*SeatRequest)(nil),           // 8: tickets.v1.SeatRequest
+	(*ReserveRequest)(nil),        // 9: tickets.v1.ReserveRequest
+	(*Reservation)(nil),           // 10: tickets.v1.Reservation
+	(*BuyRequest)(nil),            // 11: tickets.v1.BuyRequest
+	(*AvailabilityRequest)(nil),   // 12: tickets.v1.AvailabilityRequest
+	(*Offer)(nil),                 // 13: tickets.v1.Offer
+	(*ReportRequest)(nil),         // 14: tickets.v1.ReportRequest
+	(*Sales)(nil),                 // 15: tickets.v1.Sales
+	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
 }
 var file_tickets_v1_app_proto_depIdxs = []int32{
 	0,  // 0: tickets.v1.Seat.state:type_name -> tickets.v1.Seat.State
-	3,  // 1: tickets.v1.SeatCommands.Hold:input_type -> tickets.v1.Customer
-	3,  // 2: tickets.v1.SeatCommands.DropHold:input_type -> tickets.v1.Customer
-	3,  // 3: tickets.v1.SeatCommands.Claim:input_type -> tickets.v1.Customer
-	3,  // 4: tickets.v1.SeatCommands.Release:input_type -> tickets.v1.Customer
-	4,  // 5: tickets.v1.SeatCommands.Charge:input_type -> tickets.v1.Card
-	4,  // 6: tickets.v1.SeatCommands.Refund:input_type -> tickets.v1.Card
-	5,  // 7: tickets.v1.SeatCommands.Sell:input_type -> tickets.v1.Payment
-	1,  // 8: tickets.v1.TicketsService.CreateShow:input_type -> tickets.v1.Show
-	2,  // 9: tickets.v1.TicketsService.CreateSeat:input_type -> tickets.v1.Seat
-	7,  // 10: tickets.v1.TicketsService.ReadSeat:input_type -> tickets.v1.SeatRequest
-	8,  // 11: tickets.v1.TicketsService.Reserve:input_type -> tickets.v1.ReserveRequest
-	7,  // 12: tickets.v1.TicketsService.GiveBack:input_type -> tickets.v1.SeatRequest
-	10, // 13: tickets.v1.TicketsService.Buy:input_type -> tickets.v1.BuyRequest
-	10, // 14: tickets.v1.TicketsService.BuyWhenFree:input_type -> tickets.v1.BuyRequest
-	13, // 15: tickets.v1.TicketsService.Report:input_type -> tickets.v1.ReportRequest
-	11, // 16: tickets.v1.TicketsService.Availability:input_type -> tickets.v1.AvailabilityRequest
-	2,  // 17: tickets.v1.SeatCommands.Hold:output_type -> tickets.v1.Seat
-	2,  // 18: tickets.v1.SeatCommands.DropHold:output_type -> tickets.v1.Seat
-	2,  // 19: tickets.v1.SeatCommands.Claim:output_type -> tickets.v1.Seat
-	2,  // 20: tickets.v1.SeatCommands.Release:output_type -> tickets.v1.Seat
-	5,  // 21: tickets.v1.SeatCommands.Charge:output_type -> tickets.v1.Payment
-	5,  // 22: tickets.v1.SeatCommands.Refund:output_type -> tickets.v1.Payment
-	2,  // 23: tickets.v1.SeatCommands.Sell:output_type -> tickets.v1.Seat
-	1,  // 24: tickets.v1.TicketsService.CreateShow:output_type -> tickets.v1.Show
-	2,  // 25: tickets.v1.TicketsService.CreateSeat:output_type -> tickets.v1.Seat
-	2,  // 26: tickets.v1.TicketsService.ReadSeat:output_type -> tickets.v1.Seat
-	9,  // 27: tickets.v1.TicketsService.Reserve:output_type -> tickets.v1.Reservation
-	2,  // 28: tickets.v1.TicketsService.GiveBack:output_type -> tickets.v1.Seat
-	2,  // 29: tickets.v1.TicketsService.Buy:output_type -> tickets.v1.Seat
-	2,  // 30: tickets.v1.TicketsService.BuyWhenFree:output_type -> tickets.v1.Seat
-	14, // 31: tickets.v1.TicketsService.Report:output_type -> tickets.v1.Sales
-	12, // 32: tickets.v1.TicketsService.Availability:output_type -> tickets.v1.Offer
-	17, // [17:33] is the sub-list for method output_type
-	1,  // [1:17] is the sub-list for method input_type
-	1,  // [1:1] is the sub-list for extension type_name
-	1,  // [1:1] is the sub-list for extension extendee
-	0,  // [0:1] is the sub-list for field type_name
+	16, // 1: tickets.v1.Seat.held_until:type_name -> google.protobuf.Timestamp
+	1,  // 2: tickets.v1.AddShowRequest.show:type_name -> tickets.v1.Show
+	2,  // 3: tickets.v1.AddShowRequest.seats:type_name -> tickets.v1.Seat
+	3,  // 4: tickets.v1.SeatCommands.Hold:input_type -> tickets.v1.Customer
+	3,  // 5: tickets.v1.SeatCommands.DropHold:input_type -> tickets.v1.Customer
+	3,  // 6: tickets.v1.SeatCommands.Claim:input_type -> tickets.v1.Customer
+	3,  // 7: tickets.v1.SeatCommands.Release:input_type -> tickets.v1.Customer
+	4,  // 8: tickets.v1.SeatCommands.Charge:input_type -> tickets.v1.Card
+	4,  // 9: tickets.v1.SeatCommands.Refund:input_type -> tickets.v1.Card
+	5,  // 10: tickets.v1.SeatCommands.Sell:input_type -> tickets.v1.Payment
+	1,  // 11: tickets.v1.TicketsService.CreateShow:input_type -> tickets.v1.Show
+	2,  // 12: tickets.v1.TicketsService.CreateSeat:input_type -> tickets.v1.Seat
+	7,  // 13: tickets.v1.TicketsService.AddShow:input_type -> tickets.v1.AddShowRequest
+	8,  // 14: tickets.v1.TicketsService.ReadSeat:input_type -> tickets.v1.SeatRequest
+	9,  // 15: tickets.v1.TicketsService.Reserve:input_type -> tickets.v1.ReserveRequest
+	8,  // 16: tickets.v1.TicketsService.GiveBack:input_type -> tickets.v1.SeatRequest
+	11, // 17: tickets.v1.TicketsService.Buy:input_type -> tickets.v1.BuyRequest
+	11, // 18: tickets.v1.TicketsService.BuyWhenFree:input_type -> tickets.v1.BuyRequest
+	14, // 19: tickets.v1.TicketsService.Report:input_type -> tickets.v1.ReportRequest
+	12, // 20: tickets.v1.TicketsService.Availability:input_type -> tickets.v1.AvailabilityRequest
+	2,  // 21: tickets.v1.SeatCommands.Hold:output_type -> tickets.v1.Seat
+	2,  // 22: tickets.v1.SeatCommands.DropHold:output_type -> tickets.v1.Seat
+	2,  // 23: tickets.v1.SeatCommands.Claim:output_type -> tickets.v1.Seat
+	2,  // 24: tickets.v1.SeatCommands.Release:output_type -> tickets.v1.Seat
+	5,  // 25: tickets.v1.SeatCommands.Charge:output_type -> tickets.v1.Payment
+	5,  // 26: tickets.v1.SeatCommands.Refund:output_type -> tickets.v1.Payment
+	2,  // 27: tickets.v1.SeatCommands.Sell:output_type -> tickets.v1.Seat
+	1,  // 28: tickets.v1.TicketsService.CreateShow:output_type -> tickets.v1.Show
+	2,  // 29: tickets.v1.TicketsService.CreateSeat:output_type -> tickets.v1.Seat
+	1,  // 30: tickets.v1.TicketsService.AddShow:output_type -> tickets.v1.Show
+	2,  // 31: tickets.v1.TicketsService.ReadSeat:output_type -> tickets.v1.Seat
+	10, // 32: tickets.v1.TicketsService.Reserve:output_type -> tickets.v1.Reservation
+	2,  // 33: tickets.v1.TicketsService.GiveBack:output_type -> tickets.v1.Seat
+	2,  // 34: tickets.v1.TicketsService.Buy:output_type -> tickets.v1.Seat
+	2,  // 35: tickets.v1.TicketsService.BuyWhenFree:output_type -> tickets.v1.Seat
+	15, // 36: tickets.v1.TicketsService.Report:output_type -> tickets.v1.Sales
+	13, // 37: tickets.v1.TicketsService.Availability:output_type -> tickets.v1.Offer
+	21, // [21:38] is the sub-list for method output_type
+	4,  // [4:21] is the sub-list for method input_type
+	4,  // [4:4] is the sub-list for extension type_name
+	4,  // [4:4] is the sub-list for extension extendee
+	0,  // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_tickets_v1_app_proto_init() }
@@ -938,7 +1012,7 @@ func file_tickets_v1_app_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_tickets_v1_app_proto_rawDesc), len(file_tickets_v1_app_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   14,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -504,7 +504,7 @@ func NewSeat(h SeatHandler) rkcyimpl.Concern {
 // SeatMapping returns the storage mapping between Seat and table seat.
 func SeatMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Seat) }
-	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6)
+	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7)
 	return rkcyimpl.Mapping{
 		Concern: SeatConcern,
 		Table:   "seat",
@@ -515,6 +515,7 @@ func SeatMapping() rkcyimpl.Mapping {
 			{Name: "state", Type: column.Integer, NotNull: true},
 			{Name: "holder", Type: column.Text, NotNull: true},
 			{Name: "payment_id", Type: column.Text, NotNull: true},
+			{Name: "held_until", Type: column.TimestampTZ, Text: true},
 		},
 		Indexes: []string{
 			"show_id COLLATE \"C\", state, price, id COLLATE \"C\"",
@@ -524,6 +525,11 @@ func SeatMapping() rkcyimpl.Mapping {
 		Encode: codec.Encode,
 		Decode: codec.Decode,
 	}
+}
+
+// TicketsServiceAddShow returns a step that calls the function AddShow.
+func TicketsServiceAddShow(in *AddShowRequest) txn.TypedStep[*Show] {
+	return txn.Invoke[*Show](txn.Function{Name: "tickets.v1.TicketsService.AddShow"}, in)
 }
 
 // TicketsServiceReserve returns a step that calls the function Reserve.
@@ -554,6 +560,7 @@ func TicketsServiceAvailability(in *AvailabilityRequest) txn.TypedStep[*Offer] {
 // TicketsServiceHandler implements TicketsService. Its methods are called concurrently. A method that takes
 // a txn.Tx or a txn.Saga runs in a processor and must be deterministic. Any other method runs in an edge.
 type TicketsServiceHandler interface {
+	AddShow(tx txn.Tx, in *AddShowRequest) (*Show, error)
 	Reserve(tx txn.Tx, in *ReserveRequest) (*Reservation, error)
 	GiveBack(tx txn.Tx, in *SeatRequest) (*Seat, error)
 	Buy(saga txn.Saga, in *BuyRequest) (*Seat, error)
@@ -587,13 +594,14 @@ func NewTicketsService(h TicketsServiceHandler) service.Definition {
 		txn.NewFunction("tickets.v1.TicketsService.CreateSeat", func(tx txn.Tx, in *Seat) (*Seat, error) {
 			return txn.Call(tx, SeatCreate(service.WithKey(tx, in, "id")).AsCaller()).Get()
 		}),
+		txn.NewFunction("tickets.v1.TicketsService.AddShow", h.AddShow),
 		txn.NewFunction("tickets.v1.TicketsService.Reserve", h.Reserve),
 		txn.NewFunction("tickets.v1.TicketsService.GiveBack", h.GiveBack),
 		txn.NewSaga("tickets.v1.TicketsService.Buy", h.Buy),
 		txn.NewSaga("tickets.v1.TicketsService.BuyWhenFree", h.BuyWhenFree),
 		txn.NewFunction("tickets.v1.TicketsService.Availability", h.Availability),
 	}
-	d.Functions[6].ReadOnly = true // Availability
+	d.Functions[7].ReadOnly = true // Availability
 	return d
 }
 
@@ -618,6 +626,14 @@ func (s *ticketsServiceEdge) CreateSeat(ctx context.Context, in *Seat) (*Seat, e
 
 func (*ticketsServiceEdge) stepCreateSeat(in *Seat) (none txn.TypedStep[*Seat], _ error) {
 	return txn.Invoke[*Seat](txn.Function{Name: "tickets.v1.TicketsService.CreateSeat"}, in), nil
+}
+
+func (s *ticketsServiceEdge) AddShow(ctx context.Context, in *AddShowRequest) (*Show, error) {
+	return rkcyimpl.Run(ctx, s.runner, s.stepAddShow, in)
+}
+
+func (*ticketsServiceEdge) stepAddShow(in *AddShowRequest) (none txn.TypedStep[*Show], _ error) {
+	return TicketsServiceAddShow(in), nil
 }
 
 func (s *ticketsServiceEdge) ReadSeat(ctx context.Context, in *SeatRequest) (*Seat, error) {
@@ -680,6 +696,7 @@ func (s *ticketsServiceEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Meth
 	return s.runner, map[string]rkcyimpl.Method{
 		"CreateShow":   rkcyimpl.NewMethod(s.stepCreateShow, true),
 		"CreateSeat":   rkcyimpl.NewMethod(s.stepCreateSeat, true),
+		"AddShow":      rkcyimpl.NewMethod(s.stepAddShow, true),
 		"ReadSeat":     rkcyimpl.NewMethod(s.stepReadSeat, false),
 		"Reserve":      rkcyimpl.NewMethod(s.stepReserve, true),
 		"GiveBack":     rkcyimpl.NewMethod(s.stepGiveBack, true),

@@ -19,14 +19,15 @@ CREATE TABLE show_title (
 
 -- Seat: the instances of Concern seat.
 CREATE TABLE seat (
-    id           text        PRIMARY KEY COLLATE "C",
-    show_id      text        NOT NULL COLLATE "C",
-    price        bigint      NOT NULL,
-    state        integer     NOT NULL,
-    holder       text        NOT NULL COLLATE "C",
-    payment_id   text        NOT NULL COLLATE "C",
-    rkcy_version bigint      NOT NULL,
-    rkcy_time    timestamptz NOT NULL
+    id           text                     PRIMARY KEY COLLATE "C",
+    show_id      text                     NOT NULL COLLATE "C",
+    price        bigint                   NOT NULL,
+    state        integer                  NOT NULL,
+    holder       text                     NOT NULL COLLATE "C",
+    payment_id   text                     NOT NULL COLLATE "C",
+    held_until   timestamp with time zone,
+    rkcy_version bigint                   NOT NULL,
+    rkcy_time    timestamptz              NOT NULL
 ) WITH (fillfactor = 85);
 CREATE INDEX ON seat (show_id COLLATE "C", state, price, id COLLATE "C");
 CREATE INDEX ON seat (holder COLLATE "C", id COLLATE "C");

@@ -351,6 +351,7 @@ var SeatCommands_ServiceDesc = grpc.ServiceDesc{
 const (
 	TicketsService_CreateShow_FullMethodName   = "/tickets.v1.TicketsService/CreateShow"
 	TicketsService_CreateSeat_FullMethodName   = "/tickets.v1.TicketsService/CreateSeat"
+	TicketsService_AddShow_FullMethodName      = "/tickets.v1.TicketsService/AddShow"
 	TicketsService_ReadSeat_FullMethodName     = "/tickets.v1.TicketsService/ReadSeat"
 	TicketsService_Reserve_FullMethodName      = "/tickets.v1.TicketsService/Reserve"
 	TicketsService_GiveBack_FullMethodName     = "/tickets.v1.TicketsService/GiveBack"
@@ -366,6 +367,7 @@ const (
 type TicketsServiceClient interface {
 	CreateShow(ctx context.Context, in *Show, opts ...grpc.CallOption) (*Show, error)
 	CreateSeat(ctx context.Context, in *Seat, opts ...grpc.CallOption) (*Seat, error)
+	AddShow(ctx context.Context, in *AddShowRequest, opts ...grpc.CallOption) (*Show, error)
 	ReadSeat(ctx context.Context, in *SeatRequest, opts ...grpc.CallOption) (*Seat, error)
 	Reserve(ctx context.Context, in *ReserveRequest, opts ...grpc.CallOption) (*Reservation, error)
 	GiveBack(ctx context.Context, in *SeatRequest, opts ...grpc.CallOption) (*Seat, error)
@@ -397,6 +399,16 @@ func (c *ticketsServiceClient) CreateSeat(ctx context.Context, in *Seat, opts ..
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Seat)
 	err := c.cc.Invoke(ctx, TicketsService_CreateSeat_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *ticketsServiceClient) AddShow(ctx context.Context, in *AddShowRequest, opts ...grpc.CallOption) (*Show, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Show)
+	err := c.cc.Invoke(ctx, TicketsService_AddShow_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -479,6 +491,7 @@ func (c *ticketsServiceClient) Availability(ctx context.Context, in *Availabilit
 type TicketsServiceServer interface {
 	CreateShow(context.Context, *Show) (*Show, error)
 	CreateSeat(context.Context, *Seat) (*Seat, error)
+	AddShow(context.Context, *AddShowRequest) (*Show, error)
 	ReadSeat(context.Context, *SeatRequest) (*Seat, error)
 	Reserve(context.Context, *ReserveRequest) (*Reservation, error)
 	GiveBack(context.Context, *SeatRequest) (*Seat, error)
@@ -501,6 +514,9 @@ func (UnimplementedTicketsServiceServer) CreateShow(context.Context, *Show) (*Sh
 }
 func (UnimplementedTicketsServiceServer) CreateSeat(context.Context, *Seat) (*Seat, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateSeat not implemented")
+}
+func (UnimplementedTicketsServiceServer) AddShow(context.Context, *AddShowRequest) (*Show, error) {
+	return nil, status.Error(codes.Unimplemented, "method AddShow not implemented")
 }
 func (UnimplementedTicketsServiceServer) ReadSeat(context.Context, *SeatRequest) (*Seat, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReadSeat not implemented")
@@ -576,6 +592,24 @@ func _TicketsService_CreateSeat_Handler(srv interface{}, ctx context.Context, de
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(TicketsServiceServer).CreateSeat(ctx, req.(*Seat))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _TicketsService_AddShow_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AddShowRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TicketsServiceServer).AddShow(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: TicketsService_AddShow_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TicketsServiceServer).AddShow(ctx, req.(*AddShowRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -720,6 +754,10 @@ var TicketsService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CreateSeat",
 			Handler:    _TicketsService_CreateSeat_Handler,
+		},
+		{
+			MethodName: "AddShow",
+			Handler:    _TicketsService_AddShow_Handler,
 		},
 		{
 			MethodName: "ReadSeat",

@@ -5,8 +5,10 @@ package ticketsv1
 
 import (
 	protohelpers "github.com/planetscale/vtprotobuf/protohelpers"
+	timestamppb1 "github.com/planetscale/vtprotobuf/types/known/timestamppb"
 	proto "google.golang.org/protobuf/proto"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 )
 
 const (
@@ -45,6 +47,7 @@ func (m *Seat) CloneVT() *Seat {
 	r.State = m.State
 	r.Holder = m.Holder
 	r.PaymentId = m.PaymentId
+	r.HeldUntil = (*timestamppb.Timestamp)((*timestamppb1.Timestamp)(m.HeldUntil).CloneVT())
 	if len(m.unknownFields) > 0 {
 		r.unknownFields = make([]byte, len(m.unknownFields))
 		copy(r.unknownFields, m.unknownFields)
@@ -121,6 +124,30 @@ func (m *SeatSold) CloneVT() *SeatSold {
 }
 
 func (m *SeatSold) CloneMessageVT() proto.Message {
+	return m.CloneVT()
+}
+
+func (m *AddShowRequest) CloneVT() *AddShowRequest {
+	if m == nil {
+		return (*AddShowRequest)(nil)
+	}
+	r := new(AddShowRequest)
+	r.Show = m.Show.CloneVT()
+	if rhs := m.Seats; rhs != nil {
+		tmpContainer := make([]*Seat, len(rhs))
+		for k, v := range rhs {
+			tmpContainer[k] = v.CloneVT()
+		}
+		r.Seats = tmpContainer
+	}
+	if len(m.unknownFields) > 0 {
+		r.unknownFields = make([]byte, len(m.unknownFields))
+		copy(r.unknownFields, m.unknownFields)
+	}
+	return r
+}
+
+func (m *AddShowRequest) CloneMessageVT() proto.Message {
 	return m.CloneVT()
 }
 
@@ -314,6 +341,9 @@ func (this *Seat) EqualVT(that *Seat) bool {
 	if this.PaymentId != that.PaymentId {
 		return false
 	}
+	if !(*timestamppb1.Timestamp)(this.HeldUntil).EqualVT((*timestamppb1.Timestamp)(that.HeldUntil)) {
+		return false
+	}
 	return string(this.unknownFields) == string(that.unknownFields)
 }
 
@@ -395,6 +425,42 @@ func (this *SeatSold) EqualVT(that *SeatSold) bool {
 
 func (this *SeatSold) EqualMessageVT(thatMsg proto.Message) bool {
 	that, ok := thatMsg.(*SeatSold)
+	if !ok {
+		return false
+	}
+	return this.EqualVT(that)
+}
+func (this *AddShowRequest) EqualVT(that *AddShowRequest) bool {
+	if this == that {
+		return true
+	} else if this == nil || that == nil {
+		return false
+	}
+	if !this.Show.EqualVT(that.Show) {
+		return false
+	}
+	if len(this.Seats) != len(that.Seats) {
+		return false
+	}
+	for i, vx := range this.Seats {
+		vy := that.Seats[i]
+		if p, q := vx, vy; p != q {
+			if p == nil {
+				p = &Seat{}
+			}
+			if q == nil {
+				q = &Seat{}
+			}
+			if !p.EqualVT(q) {
+				return false
+			}
+		}
+	}
+	return string(this.unknownFields) == string(that.unknownFields)
+}
+
+func (this *AddShowRequest) EqualMessageVT(thatMsg proto.Message) bool {
+	that, ok := thatMsg.(*AddShowRequest)
 	if !ok {
 		return false
 	}
@@ -647,6 +713,16 @@ func (m *Seat) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.HeldUntil != nil {
+		size, err := (*timestamppb1.Timestamp)(m.HeldUntil).MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		i--
+		dAtA[i] = 0x3a
+	}
 	if len(m.PaymentId) > 0 {
 		i -= len(m.PaymentId)
 		copy(dAtA[i:], m.PaymentId)
@@ -842,6 +918,61 @@ func (m *SeatSold) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Price))
 		i--
 		dAtA[i] = 0x8
+	}
+	return len(dAtA) - i, nil
+}
+
+func (m *AddShowRequest) MarshalVT() (dAtA []byte, err error) {
+	if m == nil {
+		return nil, nil
+	}
+	size := m.SizeVT()
+	dAtA = make([]byte, size)
+	n, err := m.MarshalToSizedBufferVT(dAtA[:size])
+	if err != nil {
+		return nil, err
+	}
+	return dAtA[:n], nil
+}
+
+func (m *AddShowRequest) MarshalToVT(dAtA []byte) (int, error) {
+	size := m.SizeVT()
+	return m.MarshalToSizedBufferVT(dAtA[:size])
+}
+
+func (m *AddShowRequest) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+	if m == nil {
+		return 0, nil
+	}
+	i := len(dAtA)
+	_ = i
+	var l int
+	_ = l
+	if m.unknownFields != nil {
+		i -= len(m.unknownFields)
+		copy(dAtA[i:], m.unknownFields)
+	}
+	if len(m.Seats) > 0 {
+		for iNdEx := len(m.Seats) - 1; iNdEx >= 0; iNdEx-- {
+			size, err := m.Seats[iNdEx].MarshalToSizedBufferVT(dAtA[:i])
+			if err != nil {
+				return 0, err
+			}
+			i -= size
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+			i--
+			dAtA[i] = 0x12
+		}
+	}
+	if m.Show != nil {
+		size, err := m.Show.MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		i--
+		dAtA[i] = 0xa
 	}
 	return len(dAtA) - i, nil
 }
@@ -1236,6 +1367,10 @@ func (m *Seat) SizeVT() (n int) {
 	if l > 0 {
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
+	if m.HeldUntil != nil {
+		l = (*timestamppb1.Timestamp)(m.HeldUntil).SizeVT()
+		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -1290,6 +1425,26 @@ func (m *SeatSold) SizeVT() (n int) {
 	_ = l
 	if m.Price != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.Price))
+	}
+	n += len(m.unknownFields)
+	return n
+}
+
+func (m *AddShowRequest) SizeVT() (n int) {
+	if m == nil {
+		return 0
+	}
+	var l int
+	_ = l
+	if m.Show != nil {
+		l = m.Show.SizeVT()
+		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if len(m.Seats) > 0 {
+		for _, e := range m.Seats {
+			l = e.SizeVT()
+			n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+		}
 	}
 	n += len(m.unknownFields)
 	return n
