@@ -79,10 +79,11 @@ func newJournalWatch(t *testing.T, a *arena) *journalWatch {
 	for _, c := range concerns {
 		j.states = append(j.states, logrecord.Partitions(platform.Names().StateTopic(c), partitions)...)
 	}
-	var err error
-	if j.admin, err = kafka.NewAdmin(j.log); err != nil {
+	admin, err := kafka.NewAdmin(j.log)
+	if err != nil {
 		t.Fatal(err)
 	}
+	j.admin = admin
 	t.Cleanup(j.admin.Close)
 	return j
 }

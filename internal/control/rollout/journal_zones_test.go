@@ -34,7 +34,9 @@ func TestEveryWorkerGetsItsOwnJournalInEveryZone(t *testing.T) {
 			t.Fatalf("seed %d: %d partitions were added for %d workers", seed, len(added), workers)
 		}
 		for _, replicas := range added {
-			if zones := racks[replicas[0]] + racks[replicas[1]] + racks[replicas[2]]; string(slices.Sorted(slices.Values([]byte(zones)))) != "abc" {
+			zones := []string{racks[replicas[0]], racks[replicas[1]], racks[replicas[2]]}
+			slices.Sort(zones)
+			if !slices.Equal(zones, []string{"a", "b", "c"}) {
 				t.Fatalf("seed %d: a new partition is in the zones %s", seed, zones)
 			}
 			journal = append(journal, kafka.Placement{Replicas: replicas})

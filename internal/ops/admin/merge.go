@@ -86,7 +86,8 @@ func merge(of shape, stored, shown any, patch map[string]any) (any, error) {
 			delete(out, name)
 		case value != nil && canonical(value) == canonical(seen[name]): // unchanged, whatever its masks stand for
 		case mergeable:
-			if out[name], err = merge(inner, out[name], seen[name], object); err != nil {
+			out[name], err = merge(inner, out[name], seen[name], object)
+			if err != nil {
 				return nil, err
 			}
 		default:

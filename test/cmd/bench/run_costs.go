@@ -68,7 +68,8 @@ func (r *runner) costs(ctx context.Context) error {
 func (r *runner) costsAt(ctx context.Context, scale int) (err error) {
 	s := &costSite{scale: scale, segments: map[string]int64{}}
 	keyFile := filepath.Join(r.dir, "token.key")
-	if s.tokens, err = devtoken.LoadOrCreate(keyFile); err != nil {
+	s.tokens, err = devtoken.LoadOrCreate(keyFile)
+	if err != nil {
 		return err
 	}
 	data := dataset{app: appCosts, rows: costScores * scale, insert: insertCostRows}
@@ -100,7 +101,8 @@ type costCounts struct {
 }
 
 func (s *costSite) count(ctx context.Context) (c costCounts, err error) {
-	if c.counters, err = s.readCounters(ctx); err != nil {
+	c.counters, err = s.readCounters(ctx)
+	if err != nil {
 		return c, err
 	}
 	c.log = s.segmentBytes(s.segments)
