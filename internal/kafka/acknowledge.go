@@ -97,6 +97,16 @@ func (f *firstRecord) wait(ctx context.Context) (acknowledged bool, err error) {
 // produce queues a record, and reports its outcome to sender later. It blocks while the partition's
 // first record is in flight. An error means that the record was not written.
 func (i *idempotent) produce(ctx context.Context, m *kafka.Message, sender reporter) error {
+	err := i.produceOnce(ctx, m, sender)
+	// The library refuses a partition that was added since its last periodic lookup, and does not look again by itself.
+	if e, ok := errors.AsType[kafka.Error](err); ok && e.Code() == kafka.ErrUnknownPartition {
+		i.lookUpPartitions(ctx, *m.TopicPartition.Topic)
+		err = i.produceOnce(ctx, m, sender)
+	}
+	return err
+}
+
+func (i *idempotent) produceOnce(ctx context.Context, m *kafka.Message, sender reporter) error {
 	// Skip the first-record check if the library chooses the partition, which is then unknown here.
 	for m.TopicPartition.Partition != kafka.PartitionAny && !failpoint.Off(failpoint.FirstRecord) {
 		earlier, err := i.produceFirst(m, sender)

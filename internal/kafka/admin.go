@@ -32,7 +32,7 @@ type Admin struct {
 	mu           sync.Mutex
 	coordinators *coordinatorClient    // nil until a request needs it
 	groups       map[string]*groupView // by group
-	located      map[string]bool       // topics whose leaders the library has looked up
+	located      map[string]int        // the partition counts of the topics that the library has looked up
 	visible      map[string]bool       // the results of VisibleTopics
 	listed       time.Time             // when VisibleTopics last listed all topics
 
@@ -273,7 +273,7 @@ func (a *Admin) locate(ctx context.Context, tps []logrecord.TopicPartition) erro
 	defer cancel()
 	for _, tp := range tps {
 		a.mu.Lock()
-		done := a.located[tp.Topic]
+		done := int(tp.Partition) < a.located[tp.Topic] // otherwise it may have been added since
 		a.mu.Unlock()
 		if done {
 			continue
@@ -287,9 +287,9 @@ func (a *Admin) locate(ctx context.Context, tps []logrecord.TopicPartition) erro
 		}
 		a.mu.Lock()
 		if a.located == nil {
-			a.located = map[string]bool{}
+			a.located = map[string]int{}
 		}
-		a.located[tp.Topic] = true
+		a.located[tp.Topic] = len(meta.Topics[tp.Topic].Partitions)
 		a.mu.Unlock()
 	}
 	return nil

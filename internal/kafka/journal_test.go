@@ -190,3 +190,29 @@ func TestReadJournalReturnsAcknowledgedRecords(t *testing.T) {
 		}
 	}
 }
+
+// A worker moves to a partition that was added after its clients have looked up the topic, and its successor follows it
+// there. Neither may have to wait for the library's periodic lookup.
+func TestJournalInAnAddedPartition(t *testing.T) {
+	b := newFixture(t, 1)
+	ctx := within(t, 25*time.Second) // the periodic lookup comes after 30 s
+	successor := newFixtureOn(t, b.cfg, 1)
+	successor.topic = b.topic
+	shared := must[*kafka.SharedReader](t)(kafka.NewSharedReader(b.cfg, successor.admin))
+	defer shared.Close()
+	successor.cfg.Shared = shared
+	successor.committed(ctx, t, b.acquire(ctx, t).Writer(), 0)
+
+	noError(t, b.admin.AddPartitions(ctx, b.topic, 2))
+	j := must[*journal.Journal](t)(journal.Acquire(ctx, b.cfg, b.p, b.tp(1)))
+	from := j.Next()
+	must[int64](t)(j.Append(ctx, []byte("moved")))
+	var values []string
+	noError(t, journal.Read(ctx, successor.cfg, successor.p, b.tp(1), j.Writer(), from, func(value []byte) error {
+		values = append(values, string(value))
+		return nil
+	}))
+	if !slices.Equal(values, []string{"moved"}) {
+		t.Errorf("the successor has read %q", values)
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"sync"
+	"time"
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
@@ -147,6 +148,16 @@ func (i *idempotent) enqueue(m *kafka.Message, sender reporter) error {
 		return errClosed
 	}
 	return explainSize(i.p.Produce(m, nil))
+}
+
+// lookUpPartitions refreshes what the library knows about a topic. It waits for a second at most, because ctx cannot
+// cancel the call. Even a late response takes effect.
+func (i *idempotent) lookUpPartitions(ctx context.Context, topic string) {
+	i.mu.RLock()
+	defer i.mu.RUnlock()
+	if !i.closed {
+		_, _ = i.p.GetMetadata(&topic, false, int(quantity.CeilMs(min(timeout(ctx), time.Second))))
+	}
 }
 
 // isBroken reports whether an error from produce means that the producer accepts no more records.
