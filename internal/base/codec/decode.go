@@ -306,10 +306,9 @@ func extend[T any](f *member, list unsafe.Pointer, n int, rest []byte) unsafe.Po
 	if start+n > cap(values) {
 		count, _ := f.count(rest)
 		values = slices.Grow(values, n+count)
-	} else {
-		clear(values[start : start+n])
 	}
 	values = values[:start+n]
+	clear(values[start:]) // a reused list has old values beyond its length, and Grow copies them
 	*(*[]T)(list) = values
 	return unsafe.Pointer(&values[start])
 }

@@ -148,11 +148,12 @@ func TestDecoderHasTheRuntimesLimitOnNesting(t *testing.T) {
 }
 
 func TestMergeOverwritesStaleElements(t *testing.T) {
-	stale := &shapes{OneString: "stale"}
-	m := &shapes{ManyShapes: []*shapes{stale}[:0]}
-	if err := codec.MergeUntrusted(deterministic(t, &shapes{ManyShapes: []*shapes{{OneBool: true}}}), m); err != nil ||
-		stale.GetOneBool() || m.GetManyShapes()[0].GetOneString() != "" {
-		t.Errorf("got %v, %v", m, err)
+	for n := 1; n <= 2; n++ { // the list has room for one
+		stale := &shapes{OneString: "stale"}
+		m, want := &shapes{ManyShapes: []*shapes{stale}[:0]}, &shapes{ManyShapes: slices.Repeat([]*shapes{{OneBool: true}}, n)}
+		if err := codec.MergeUntrusted(deterministic(t, want), m); err != nil || stale.GetOneBool() || !proto.Equal(m, want) {
+			t.Errorf("%d elements: got %v, %v", n, m, err)
+		}
 	}
 }
 
