@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"encoding/json"
 	"maps"
 	"slices"
 	"strings"
@@ -46,6 +47,9 @@ func (s shape) member(name string) (string, shape, error) {
 
 // replacement is a value of a patch that is not merged.
 type replacement struct{ value any }
+
+// MarshalJSON lets merge compare an object that contains a replacement with the one that was shown.
+func (r replacement) MarshalJSON() ([]byte, error) { return json.Marshal(r.value) }
 
 // markReplaced wraps the values of a patch at the given paths.
 func markReplaced(patch map[string]any, paths []string) error {

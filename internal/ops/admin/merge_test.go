@@ -37,3 +37,16 @@ func TestPatchKeepsNullsWhereTheyAreData(t *testing.T) {
 		t.Error("a field without a value can be replaced")
 	}
 }
+
+func TestEmptyObjectWithinAMessageIsReplaced(t *testing.T) {
+	within := func(notes map[string]any) map[string]any { return map[string]any{"parent": map[string]any{"notes": notes}} }
+	patch := within(map[string]any{"a": 1})
+	if err := markReplaced(patch, []string{"parent.notes"}); err != nil {
+		t.Fatal(err)
+	}
+	stored, shown := within(map[string]any{}), within(map[string]any{})
+	got, err := merge(shape{message: (&nested.Tree{}).ProtoReflect().Descriptor()}, stored, shown, patch)
+	if want := `{"parent":{"notes":{"a":1}}}`; err != nil || canonical(got) != want {
+		t.Errorf("got %s (%v), want %s", canonical(got), err, want)
+	}
+}
