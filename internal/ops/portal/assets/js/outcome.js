@@ -15,7 +15,9 @@ async function findEntry({ reason, sentAt }) {
   return entries.find((e) => isOwn(e) && !e.outcome.startsWith('failed'));
 }
 
-const isDone = (entry) => entry?.outcome && !entry.outcome.startsWith('unknown');
+// These actions take effect through their entry itself, which therefore has no outcome.
+const doneByEntry = ['run', 'pause', 'resume', 'skip'];
+const isDone = (entry) => doneByEntry.includes(entry?.action) || entry?.outcome && !entry.outcome.startsWith('unknown');
 const describe = (entry) => `The answer was lost, but the audit log shows that it was done: ${entry.action} ${entry.subject}`;
 
 // atMostOnce wraps the function that runs an action with a reason. The result does not run it again, or report a
