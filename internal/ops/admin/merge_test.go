@@ -39,7 +39,9 @@ func TestPatchKeepsNullsWhereTheyAreData(t *testing.T) {
 }
 
 func TestEmptyObjectWithinAMessageIsReplaced(t *testing.T) {
-	within := func(notes map[string]any) map[string]any { return map[string]any{"parent": map[string]any{"notes": notes}} }
+	within := func(notes map[string]any) map[string]any {
+		return map[string]any{"parent": map[string]any{"notes": notes}}
+	}
 	patch := within(map[string]any{"a": 1})
 	if err := markReplaced(patch, []string{"parent.notes"}); err != nil {
 		t.Fatal(err)
