@@ -8,7 +8,7 @@
 //	dispatch   takes each call through authentication, limits and interceptors to its method
 //	rpcstatus  turns errors into the statuses that clients get
 //
-// Most tests are in package edge, and go through a real server.
+// Most of their tests are in this directory, and go through a real server.
 //
 // The package must not depend on Kafka, on where instances are stored, or on which services it serves.
 package gateway

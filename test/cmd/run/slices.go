@@ -53,13 +53,13 @@ var push = slice{"push", "core, storage and edge, the simulation, and a trade", 
 	short("internal/storage/writer"),
 	short("internal/storage/pg").skip(serverTests),
 	short("internal/core/engine/...").skip(variantTests),
-	short("pkg/edge/..."),
+	short("internal/edge/gateway", "pkg/edge/..."),
 	short("internal/processor"),
 	short("internal/cli").only(tradeTests),
 	short("internal/edge/..."),
 	short("internal/storage/..."),
 	short("internal/core/...", "internal/txnclient/..."),
-	short("internal/base/...", "pkg/txn/...", "pkg/concern/..."),
+	short("internal/base/...", "internal/limit", "pkg/txn/...", "pkg/concern/..."),
 )}
 
 // remainder is the first part of "make check". It has the other tests that need no other program than PostgreSQL.
@@ -109,7 +109,7 @@ var check = slice{"check", "programs, upgrades, browsers, long procedures, rando
 	short("test/e2e").only("^TestServersCommandLine$").onKafka(),
 	// These packages have goroutines, and their tests need no servers, so they are fast even with the race detector.
 	shortRace("pkg/edge/client", "internal/edge/gateway/...", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel",
-		"internal/txnclient/txnsubmit"),
+		"internal/txnclient/txnsubmit", "internal/limit").without("internal/edge/gateway"),
 }}
 
 // checkedSuites lists the packages that remainder leaves to check. They run other programs, or random
