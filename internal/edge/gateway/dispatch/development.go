@@ -2,6 +2,8 @@ package dispatch
 
 import (
 	"context"
+	"log/slog"
+	"sync"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
@@ -96,4 +98,17 @@ func (c *development) logConcealed(ctx context.Context, m *Method) context.Conte
 func (c *development) warnOfMode(kind, name, remedy string) {
 	c.warnings.Once("a request without credentials works only in development mode, and would fail with UNAUTHENTICATED (401)",
 		kind, name, "remedy", remedy)
+}
+
+// Warnings logs the mistakes of an application that show only in its requests.
+type Warnings struct {
+	logger *slog.Logger
+	logged sync.Map
+}
+
+// Once logs a mistake once for each method, route or Concern, which kind and name identify.
+func (w *Warnings) Once(message, kind, name string, args ...any) {
+	if _, logged := w.logged.LoadOrStore([3]string{message, kind, name}, true); !logged {
+		w.logger.With(kind, name).Warn(message, args...)
+	}
 }

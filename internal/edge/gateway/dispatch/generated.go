@@ -214,7 +214,6 @@ func (c *Calls) submit(r *RequestCtx, on goroutine) (*txnsubmit.Client, *status.
 	if cause := r.stopped(); cause != nil {
 		return nil, c.fail(r, txnsubmit.NotSubmitted(cause))
 	}
-	t.err = nil
 	if err := client.Start(ctx, &r.txn, &t.request, (*waiter)(r)); err != nil {
 		t.err = err
 		return nil, nil

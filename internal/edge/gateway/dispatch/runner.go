@@ -4,10 +4,12 @@ import (
 	"context"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -143,4 +145,18 @@ func (r Runner) RunFor(ctx context.Context, step txn.Step, wait time.Duration) (
 // setHeader sets a response header. It does nothing outside a request.
 func setHeader(ctx context.Context, key, value string) {
 	_ = grpc.SetHeader(ctx, metadata.Pairs(key, value))
+}
+
+// databaseReader is a runner that has a database, like that of a node.
+type databaseReader interface {
+	Read(ctx context.Context, consistency storage.Consistency, fn func(pgx.Tx) error, concerns ...string) error
+}
+
+// Read implements postgres.Reader.
+func (r Runner) Read(ctx context.Context, consistency storage.Consistency, fn func(pgx.Tx) error, concerns ...string) error {
+	database, ok := r.Runner.(databaseReader)
+	if !ok {
+		return txn.Errorf(errcode.Unimplemented, "this edge has no database to read from; in tests use platformtest with a DSN")
+	}
+	return database.Read(ctx, consistency, fn, concerns...)
 }
