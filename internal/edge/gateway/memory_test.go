@@ -313,11 +313,11 @@ func TestReadIsLimitedByWhatItsCallerSees(t *testing.T) {
 	offer, _ := proto.Marshal(&rpgv1.Offer{Sender: "ann", Recipient: strings.Repeat("x", 16_000)})
 	var fetched atomic.Int64
 	service := readservice.New(readservice.Config{
-		Types: map[string]string{"offer": "rpg.v1.Offer"}, Rules: rules, MaxKeys: 1000,
-		Local: func(_ context.Context, r tunnel.Read) ([]tunnel.Answer, error) {
+		Types: map[string]string{"offer": "rpg.v1.Offer"}, Rules: rules,
+		Reader: readservice.NewReader(readservice.ReaderConfig{Local: func(_ context.Context, r tunnel.Read) ([]tunnel.Answer, error) {
 			fetched.Add(int64(len(r.Keys)))
 			return slices.Repeat([]tunnel.Answer{{Instance: &rkcyv1.Instance{Value: offer, Version: 1}}}, len(r.Keys)), nil
-		},
+		}}),
 	})
 	n := &notes{issuer: devtoken.New()}
 	n.running = startServices(t, edge.Config{Authenticator: n.issuer},
