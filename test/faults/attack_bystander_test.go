@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
@@ -23,9 +22,8 @@ const (
 )
 
 // watchForum implements besieged.watch. Staff keep editing the busy article and the bystander's, which she follows with a
-// live query. She has another one that depends on her membership. Neither may end, except that many attackers may
-// slow the platform so much that an edge cannot confirm a membership in time. A client then subscribes again.
-func (b *besieged) watchForum(ctx context.Context, t *testing.T, attackers int, running *sync.WaitGroup) (another func()) {
+// live query. She has another one that depends on her membership. Neither may end.
+func (b *besieged) watchForum(ctx context.Context, t *testing.T, _ int, running *sync.WaitGroup) (another func()) {
 	user, err := b.connectAs(bystander)
 	noError(t, err)
 	t.Cleanup(user.Close)
@@ -43,11 +41,7 @@ func (b *besieged) watchForum(ctx context.Context, t *testing.T, attackers int, 
 			for err == nil {
 				err = nextAnswer(stream, each)
 			}
-			switch {
-			case ctx.Err() != nil:
-			case attackers > 1 && len(q.GetOrgs()) > 0 && status.Code(err) == codes.Unavailable:
-				t.Log("the bystander's membership could not be confirmed in time")
-			default:
+			if ctx.Err() == nil {
 				t.Errorf("the bystander's live query {%v} has ended: %v", q, err)
 			}
 		})

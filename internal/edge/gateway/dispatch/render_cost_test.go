@@ -73,7 +73,7 @@ func TestOnlyHoldersGetRenderingsOfTheirOwn(t *testing.T) {
 
 func TestMaskingOfLoneMapCopiesNoSeat(t *testing.T) {
 	render := seatMap(t)
-	if n := testing.AllocsPerRun(3, func() { render("ann", frame.Proto, nil) }); n > 3.6*seats {
+	if n := testing.AllocsPerRun(3, func() { render("ann", frame.Proto, nil) }); n > 1.3*seats {
 		t.Errorf("%v allocations, want only those of decoding", n)
 	}
 }
