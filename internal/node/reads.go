@@ -21,7 +21,8 @@ func (e *edgeRole) newReads() *reads.Service {
 		}
 	}
 	return reads.New(reads.Config{
-		Reader: e.reader, Types: types, Rules: e.rules, Members: e.members, Database: listDatabase{e.database, e.rules}, Logger: e.cfg.Logger,
+		Reader: e.reader, Types: types, Rules: e.rules, Members: e.members,
+		Database: listDatabase{e.database, e.rules}, Logger: e.cfg.Logger,
 	})
 }
 

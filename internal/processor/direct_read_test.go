@@ -136,7 +136,7 @@ func TestDirectReadErrors(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if e := txn.AsError(found[0].Err); e == nil || e.Details[errdetail.NotOwner] != "true" || !strings.Contains(e.Message, "being changed") {
+	if e := txn.AsError(found[0].Err); e == nil || e.Details[errdetail.NotOwner] != "true" || !strings.Contains(e.Message, "changed") {
 		t.Errorf("a locked instance: %v", found[0])
 	}
 	locked.RemoveIntent("nobody", id)

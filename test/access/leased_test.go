@@ -89,7 +89,8 @@ func TestDirectReadPairsInstanceWithMembership(t *testing.T) {
 						return []tunnel.Answer{{Instance: history[at][r.Concern]}}, nil
 					},
 				})
-				service := reads.New(reads.Config{Reader: reader, Types: map[string]string{teamv1.InvoiceConcern: "team.v1.Invoice"}, Rules: rules})
+				types := map[string]string{teamv1.InvoiceConcern: "team.v1.Invoice"}
+				service := reads.New(reads.Config{Reader: reader, Types: types, Rules: rules})
 				ctx := txn.WithCaller(t.Context(), txn.Caller{ID: "jwt:alice", Name: "alice", EndUser: true})
 				result, _, failure := service.ReadDirectly(ctx, txn.Step{Concern: teamv1.InvoiceConcern, Key: "i"})
 				ok := failure == nil

@@ -200,7 +200,7 @@ func frozenOwner(t *testing.T) {
 	l := newLoad(t, *seed, edge)
 	l.create()
 	probe := newReadProbe(l, edge, owner)
-	testkit.Until(t, "the owner serves leased reads", probe.step)
+	testkit.Until(t, "the owner serves direct reads", probe.step)
 
 	owner.signal(syscall.SIGSTOP)
 	brokers.link.cut(false, true)

@@ -185,7 +185,8 @@ func (sub *subscriber) prepare(ctx context.Context) (_ *dispatch.Event, message 
 // messageFor returns the message that brings the client from its last event to the given one.
 func (sub *subscriber) messageFor(event *dispatch.Event, result *taken) *dispatch.Prepared {
 	if e, ok := event.Message().(*edgev1.InstanceEvent); ok && !sub.started.Load() {
-		return dispatch.Prepare(&edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_CURRENT, Version: e.GetVersion(), Instance: e.GetInstance()})
+		first := &edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_CURRENT, Version: e.GetVersion(), Instance: e.GetInstance()}
+		return dispatch.Prepare(first)
 	}
 	// Both responses are masked, so the difference tells nothing that they do not.
 	before, after := sub.hubs.bases.responseOf(sub.base), responseIn(event)

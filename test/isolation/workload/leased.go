@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 )
 
-// leasedPace is the pause between two leased reads, which would otherwise outnumber the transactions by far.
+// leasedPace is the pause between two direct reads, which would otherwise outnumber the transactions by far.
 const leasedPace = 5 * time.Millisecond
 
 // readLeased reads hot instances under their owners' leases until ctx is done, and returns how many reads have succeeded.

@@ -77,7 +77,7 @@ func (c Config) withDefaults() Config {
 type Stats struct {
 	// Kills counts killed processes, and Moves counts replaced processors.
 	Kills, Moves int
-	// Leased counts the leased reads in the history.
+	// Leased counts the direct reads in the history.
 	Leased int
 	// SharedReads counts the reads of Config.SharedReads in the history, and SharedRuns the runs that have served several.
 	SharedReads, SharedRuns int

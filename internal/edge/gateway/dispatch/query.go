@@ -199,8 +199,12 @@ func (q *Query) Call(ctx context.Context, resolve access.Resolver, run QueryRunn
 	return event, nil
 }
 
-// eventKey is the key of a renderedEvent in a txnsubmit.Memo. It is the checksum of the body, which costs a small part of a hash.
-type eventKey uint32
+// eventKey is the key of a renderedEvent in a txnsubmit.Memo.
+type eventKey struct {
+	method *Method
+	// checksum is that of the body, and costs a small part of a hash.
+	checksum uint32
+}
 
 type renderedEvent struct {
 	body  []byte
@@ -222,7 +226,7 @@ func (q *Query) showShared(ctx context.Context, r *RequestCtx, in proto.Message,
 	if err != nil {
 		return nil, err
 	}
-	known, err := txnsubmit.Memoize(result.Memo, eventKey(crc32.ChecksumIEEE(out.body)), func() (renderedEvent, error) {
+	known, err := txnsubmit.Memoize(result.Memo, eventKey{q.method, crc32.ChecksumIEEE(out.body)}, func() (renderedEvent, error) {
 		event, err := responseEvent(q.method.Output, out.body)
 		return renderedEvent{out.body, event}, err
 	})

@@ -67,7 +67,8 @@ func (b *Binding) QueueCheckAndRejected(work *pgx.Batch, set *Set, concern strin
 			return err
 		}
 		for i, key := range found {
-			if rejected[key], err = decodeRejected(key, changes[i]); err != nil {
+			rejected[key], err = decodeRejected(key, changes[i])
+			if err != nil {
 				return err
 			}
 		}
