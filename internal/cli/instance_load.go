@@ -128,7 +128,8 @@ func (c *loadCommand) read(concern, name string) (*bulkload.File, error) {
 	}
 	definition := c.app.Concerns[slices.IndexFunc(c.app.Concerns, func(k node.Concern) bool { return k.Name == concern })]
 	if definition.Mapping.InsertOnly {
-		return nil, usagef("the table of %s has no key, so a load could not be resumed without duplicates; insert its rows with SQL", concern)
+		return nil, usagef("the table of %s has no key, so a load could not be resumed without duplicates; insert its rows with SQL",
+			concern)
 	}
 	var data []byte
 	var err error

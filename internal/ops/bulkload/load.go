@@ -41,7 +41,8 @@ type Counts struct {
 // String describes the counts without naming any row.
 func (c Counts) String() string {
 	if c.Deleted > 0 {
-		return fmt.Sprintf("%d created, %d skipped (%d deleted since an earlier load), %d failed", c.Created, c.Skipped, c.Deleted, c.Failed)
+		return fmt.Sprintf("%d created, %d skipped (%d deleted since an earlier load), %d failed",
+			c.Created, c.Skipped, c.Deleted, c.Failed)
 	}
 	return fmt.Sprintf("%d created, %d skipped, %d failed", c.Created, c.Skipped, c.Failed)
 }
