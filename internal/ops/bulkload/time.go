@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
 // localLayout is the form of a time without a zone in an instance.
@@ -169,9 +170,10 @@ func (s *cells) timestampParser(c *column) parser {
 		if year := t.UTC().Year(); year < 1 || year > 9999 {
 			return noValue, errors.New("write a time in the years 1 to 9999, or leave the cell empty")
 		}
+		parts := timestamppb.New(t)
 		stamp := c.holder(d).NewField(c.field)
-		stamp.Message().Set(seconds, protoreflect.ValueOfInt64(t.Unix()))
-		stamp.Message().Set(nanos, protoreflect.ValueOfInt32(int32(t.Nanosecond()))) //nolint:gosec // the value is below 1e9
+		stamp.Message().Set(seconds, protoreflect.ValueOfInt64(parts.GetSeconds()))
+		stamp.Message().Set(nanos, protoreflect.ValueOfInt32(parts.GetNanos()))
 		return stamp, nil
 	}
 }
