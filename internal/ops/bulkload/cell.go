@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -137,6 +138,8 @@ func (c *column) parseText(_ draft, text string, exact bool) (_ protoreflect.Val
 	switch {
 	case !exact && isRounded(text):
 		err = fmt.Errorf("%w; if this text is meant, load the row from JSON", errRounded)
+	case !exact && text == `\N`:
+		err = errors.New("that is NULL in a database's text format, whose escapes CSV lacks; export the table as CSV")
 	case strings.IndexByte(text, 0) >= 0:
 		err = errors.New("a text cannot have a NUL character; remove it")
 	case c.form != nil:
@@ -160,36 +163,61 @@ func labelOf(text string, labels []string) string {
 	if slices.Contains(labels, text) {
 		return text
 	}
-	folded := fold(text)
-	similar := slices.DeleteFunc(slices.Clone(labels), func(label string) bool { return fold(label) != folded })
+	folded := foldLabel(text)
+	similar := slices.DeleteFunc(slices.Clone(labels), func(label string) bool { return foldLabel(label) != folded })
 	if len(similar) == 1 {
 		return similar[0]
 	}
 	return text
 }
 
+// foldLabel is like fold, but drops a separator only between words. Elsewhere it has a meaning, as in A-, -1 and 1-2.
+func foldLabel(label string) string {
+	inWord := func(r rune) bool { return unicode.IsLetter(r) || unicode.IsDigit(r) }
+	runes := []rune(strings.ToLower(label))
+	folded := make([]rune, 0, len(runes))
+	for i, r := range runes {
+		separates := r == '_' || r == '-' || unicode.IsSpace(r)
+		switch {
+		case !separates || i == 0 || i == len(runes)-1 || !inWord(runes[i-1]) || !inWord(runes[i+1]):
+			folded = append(folded, r)
+		case unicode.IsDigit(runes[i-1]) && unicode.IsDigit(runes[i+1]):
+			folded = append(folded, '_')
+		}
+	}
+	return string(folded)
+}
+
 // enumParser accepts the number of a value, or any spelling of its name, with or without the enum's name before it.
 func enumParser(enum protoreflect.EnumDescriptor) parser {
 	var names []string
-	numbers := map[string]protoreflect.EnumNumber{}
-	for i := range enum.Values().Len() {
-		value := enum.Values().Get(i)
-		names = append(names, string(value.Name()))
-		numbers[string(value.Name())] = value.Number()
-		numbers[strconv.Itoa(int(value.Number()))] = value.Number()
+	values := enum.Values()
+	for i := range values.Len() {
+		names = append(names, string(values.Get(i).Name()))
 	}
+	accepted := map[string]protoreflect.Value{}
 	return func(_ draft, text string, _ bool) (protoreflect.Value, error) {
-		number, known := numbers[text]
-		if !known {
-			number, known = numbers[labelOf(text, names)]
+		if value, known := accepted[text]; known {
+			return value, nil
 		}
-		if !known {
-			number, known = numbers[labelOf(string(enum.Name())+text, names)]
+		named := values.ByName(protoreflect.Name(labelOf(text, names)))
+		if named == nil {
+			named = values.ByName(protoreflect.Name(labelOf(string(enum.Name())+"_"+text, names)))
 		}
-		if !known {
+		var numbered protoreflect.EnumValueDescriptor
+		if n, err := strconv.ParseInt(text, 10, 32); err == nil {
+			numbered = values.ByNumber(protoreflect.EnumNumber(n))
+		}
+		switch {
+		case named == nil && numbered == nil:
 			return noValue, fmt.Errorf("write one of %s", strings.Join(names, ", "))
+		case named == nil:
+			named = numbered
+		case numbered != nil && numbered.Number() != named.Number():
+			return noValue, fmt.Errorf("that could mean %s, or be the number of %s; write the whole name", named.Name(), numbered.Name())
 		}
-		return protoreflect.ValueOfEnum(number), nil
+		accepted[text] = protoreflect.ValueOfEnum(named.Number())
+		return accepted[text], nil
 	}
 }
 

@@ -93,6 +93,14 @@ func (r *reader) columns(names []string) ([]*column, error) {
 	return columns, nil
 }
 
+// equal reports whether two columns, which may be nil, stand for the same thing.
+func (c *column) equal(other *column) bool {
+	if c == nil || other == nil {
+		return c == other
+	}
+	return c.name == other.name && c.part == other.part
+}
+
 func (c *column) overlaps(other *column) bool {
 	a, b := c.name+".", other.name+"."
 	return strings.HasPrefix(a, b) || strings.HasPrefix(b, a)

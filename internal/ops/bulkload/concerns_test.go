@@ -24,6 +24,8 @@ const labFile = `name: "lab/shop.proto" package: "lab" syntax: "proto3" dependen
 dependency: "google/protobuf/timestamp.proto" dependency: "google/protobuf/wrappers.proto"
 enum_type { name: "Kind" value { name: "KIND_UNSPECIFIED" number: 0 } value { name: "BOOK" number: 1 }
 	value { name: "KIND_HAND_TOOL" number: 2 } }
+enum_type { name: "Grade" value { name: "GRADE_UNSPECIFIED" number: 0 } value { name: "GRADE_2" number: 1 }
+	value { name: "GRADE_A" number: 2 } value { name: "GRADE_3" number: 3 } value { name: "GRADE_10_12" number: 4 } }
 message_type { name: "Address" field { name: "city" number: 1 type: TYPE_STRING } }
 message_type { name: "Item"
 	field { name: "id" number: 1 type: TYPE_STRING options { [rkcy.v1.field] { key: true } } }
@@ -55,7 +57,8 @@ message_type { name: "Thing" oneof_decl { name: "size" } oneof_decl { name: "_ra
 	field { name: "extra" number: 17 type: TYPE_STRING oneof_index: 4 proto3_optional: true
 		options { [rkcy.v1.field] { column { type: "jsonb" } } } }
 	field { name: "state" number: 18 type: TYPE_STRING oneof_index: 5 proto3_optional: true
-		options { [rkcy.v1.field] { column { type: "public.state" labels: "in_stock" labels: "sold" } } } } }
+		options { [rkcy.v1.field] { column { type: "public.state" labels: "in_stock" labels: "sold" labels: "B-" } } } }
+	field { name: "grade" number: 19 type: TYPE_ENUM type_name: ".lab.Grade" } }
 message_type { name: "Ticket"
 	field { name: "id" number: 1 type: TYPE_STRING
 		options { [rkcy.v1.field] { key: true column { name: "queue" } column { name: "number" type: "bigint" } } } } }

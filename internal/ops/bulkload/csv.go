@@ -18,7 +18,10 @@ const (
 	headerLines = 50
 )
 
-var errEncoding = errors.New(`the text is not in UTF-8; save the file as "CSV UTF-8", or convert it with iconv`)
+var (
+	errEncoding = errors.New(`the text is not in UTF-8; save the file as "CSV UTF-8", or convert it with iconv`)
+	errQuote    = errors.New(`a cell begins with a quote, but does not end with one; put all of it in quotes, and write "" for a quote within`)
+)
 
 // header is the line of a CSV file that names the fields.
 type header struct {
@@ -82,7 +85,7 @@ func (r *reader) findHeader(text []byte) (best header, _ error) {
 	}
 	line, _, _ := bytes.Cut(text[best.offset:], []byte("\n"))
 	best.padded = bytes.Contains(line, []byte(string(best.delimiter)+" ")) || bytes.Contains(line, []byte(" "+string(best.delimiter)))
-	return best, best.checkTitle(text[:best.offset])
+	return best, best.checkTitle(text)
 }
 
 func (r *reader) sampleHeader() string {
@@ -93,13 +96,24 @@ func (r *reader) sampleHeader() string {
 	return strings.Join(names, ",")
 }
 
-// checkTitle returns an error if a line above the header looks like a row, as it does after sorting a whole sheet.
-func (h header) checkTitle(title []byte) error {
+// checkTitle returns an error if a line above the header looks like a row, as it does after sorting a whole sheet. That is
+// one that fills most columns, or as many as one of the rows below it.
+func (h header) checkTitle(text []byte) error {
+	enough := filled(h.names)/2 + 1
+	records := h.newRecords(text[h.offset:])
+	for range headerLines {
+		if cells, _ := records.Read(); filled(cells) > 0 { // it has none at the end
+			enough = min(enough, filled(cells))
+		}
+	}
+	if filled(h.names) > 1 { // a single cell is a title, unless no row can have more
+		enough = max(enough, 2)
+	}
 	number := 0
-	for line := range bytes.Lines(title) {
+	for line := range bytes.Lines(text[:h.offset]) {
 		number++
 		cells := h.split(line)
-		if len(cells) == len(h.names) && filled(cells) > filled(h.names)/2 && filled(cells) > 1 {
+		if len(cells) == len(h.names) && filled(cells) >= enough {
 			return fmt.Errorf("line %d looks like a row, but is above the header on line %d; move it down, or remove it", number, h.line)
 		}
 	}
@@ -129,12 +143,11 @@ func (r *reader) readCSV(text []byte) error {
 	if err != nil {
 		return fmt.Errorf("line %d, the header: %w", h.line, err)
 	}
-	if !slices.ContainsFunc(columns, func(c *column) bool { return c != nil && c.field == r.key.field }) {
+	keyAt := slices.IndexFunc(columns, func(c *column) bool { return c != nil && c.field == r.key.field })
+	if keyAt < 0 {
 		return fmt.Errorf("line %d, the header: the key is missing; add the column %s", h.line, r.key.field.Name())
 	}
-	for columns[len(columns)-1] == nil {
-		columns = columns[:len(columns)-1]
-	}
+	columns = withoutEmptyEnd(columns)
 	text = text[h.offset:]
 	h.width = h.commonWidth(text)
 	records := h.newRecords(text)
@@ -149,11 +162,22 @@ func (r *reader) readCSV(text []byte) error {
 		}
 		line, _ := records.FieldPos(0)
 		r.cells.line = h.line - 1 + line
-		if first || filled(cells) == 0 || h.isRepeatedBy(cells) {
+		raw := text[start:records.InputOffset()]
+		if first && !h.checkQuotes(string(raw), cells) {
+			return fmt.Errorf("line %d, the header: %w", h.line, errQuote)
+		}
+		if first || filled(cells) == 0 {
 			continue
 		}
+		if again := r.headerIn(cells, h.names[keyAt]); again != nil && (filled(cells) > 1 || len(columns) == 1) {
+			if len(columns) > 1 && slices.EqualFunc(again, columns, (*column).equal) {
+				continue
+			}
+			return fmt.Errorf("line %d looks like another header; load each table from a file of its own, "+
+				"or from JSON if this is a row", r.cells.line)
+		}
 		d := r.newDraft()
-		err = h.checkRecord(text[start:records.InputOffset()], cells, len(columns))
+		err = h.checkRecord(raw, cells, len(columns))
 		if err == nil {
 			err = h.readCells(d, columns, cells)
 		}
@@ -184,11 +208,27 @@ func (h header) commonWidth(text []byte) (width int) {
 	}
 }
 
-// isRepeatedBy reports whether cells are another copy of the header, as in files that were joined.
-func (h header) isRepeatedBy(cells []string) bool {
-	return len(cells) > 1 && slices.EqualFunc(cells, h.names, func(cell, name string) bool {
-		return strings.TrimSpace(strings.TrimPrefix(cell, "\uFEFF")) == strings.TrimSpace(name)
-	})
+func withoutEmptyEnd(columns []*column) []*column {
+	for columns[len(columns)-1] == nil {
+		columns = columns[:len(columns)-1]
+	}
+	return columns
+}
+
+// headerIn returns the columns that cells name, as they do in files that were joined, or nil for a row. keyName is the
+// name of a column of the key, which rules out nearly all rows at little cost.
+func (r *reader) headerIn(cells []string, keyName string) []*column {
+	isKey := func(cell string) bool {
+		return strings.EqualFold(strings.TrimSpace(strings.TrimPrefix(cell, "\uFEFF")), strings.TrimSpace(keyName))
+	}
+	if !slices.ContainsFunc(cells, isKey) {
+		return nil
+	}
+	columns, err := r.columns(cells)
+	if err != nil {
+		return nil
+	}
+	return withoutEmptyEnd(columns)
 }
 
 func isTotal(cells []string) bool {
@@ -202,7 +242,7 @@ func (h header) checkRecord(raw []byte, cells []string, columns int) error {
 	case !utf8.Valid(raw):
 		return errEncoding
 	case bytes.IndexByte(raw, '"') >= 0 && !h.checkQuotes(string(raw), cells):
-		return errors.New(`a cell begins with a quote, but does not end with one; put all of it in quotes, and write "" for a quote within`)
+		return errQuote
 	case len(cells) < columns:
 		return fmt.Errorf("the row has %d of the header's %d cells; add a %q for each empty one, or remove the line",
 			len(cells), columns, h.delimiter)

@@ -184,6 +184,22 @@ func TestRepeatedLoadLeavesDeletedRowsDeleted(t *testing.T) {
 	d.want("3 created, 3 skipped, 0 failed [] ok", Load{Resume: true, Recreate: true}, persons(6, nil))
 }
 
+func TestDeletedRowsStayDeletedInOtherFiles(t *testing.T) {
+	d := newTable(t)
+	d.want("5 created", Load{}, persons(5, nil))
+	d.want("0 created, 3 skipped", Load{Resume: true}, persons(3, nil))
+	d.remove("6") // the latest load did not have it, but an earlier one did
+	d.want("0 created, 5 skipped (1 deleted since an earlier load), 0 failed [] ok", Load{Resume: true}, persons(5, nil))
+
+	d.want("1 created", Load{}, "id\na\n")
+	d.want("0 created, 1 skipped, 1 failed [3] ok", Load{Resume: true}, "id\na\n6\n")
+	d.want(`line 3: "6" may have been deleted`, Load{}, "id\nb\n6\nc\n")
+
+	d.audit = nil
+	d.want(`line 2: "6" may have been deleted`, Load{}, "id\n6\n")
+	d.want("0 created, 0 skipped, 1 failed [2] ok", Load{Resume: true}, "id\n6\n")
+}
+
 func TestLoadResumesWhereEveryKeyMayHaveBeenDeleted(t *testing.T) {
 	d := newTable(t)
 	for group := range 1 << 16 {

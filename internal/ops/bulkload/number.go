@@ -131,6 +131,12 @@ type marks struct {
 	doubtLine int
 }
 
+// note records the mark that a number proves.
+func (m *marks) note(n number) {
+	m.point = m.point || n.mark == "."
+	m.comma = m.comma || n.mark == ","
+}
+
 // check returns an error if a number was read with a decimal point, although the file suggests otherwise. Spreadsheets
 // separate cells with semicolons where the comma is the decimal mark.
 func (m marks) check(delimiter rune) error {
@@ -158,6 +164,7 @@ func (s *cells) integer(text string) (string, error) {
 	case strings.Trim(n.fraction, "0") != "":
 		return "", errors.New("the field holds whole numbers; remove the fraction")
 	}
+	s.marks.note(n)
 	return n.sign + cmp.Or(n.whole, "0"), nil
 }
 
@@ -180,11 +187,8 @@ func (s *cells) fractional(c *column, text string, fewDecimals bool) (string, er
 		return "", n.errUnclear()
 	case n.unclear == "." && s.marks.doubt == nil:
 		s.marks.doubt, s.marks.doubtLine = c.blame(text, n.errUnclear()), s.line
-	case n.mark == ".":
-		s.marks.point = true
-	case n.mark == ",":
-		s.marks.comma = true
 	}
+	s.marks.note(n)
 	return n.String(), nil
 }
 

@@ -31,6 +31,8 @@ const (
 	lookupKeys = 5000
 	// maxRanges limits the length of an outcome.
 	maxRanges = 200
+	// At most one in chanceFactor files of new keys is taken for a repeat because its keys share groups with deleted ones.
+	chanceFactor = 100
 )
 
 // Database is the primary database.
@@ -60,16 +62,18 @@ func (f *File) Subject() string {
 	if len(f.rows) == 1 {
 		noun = "row"
 	}
-	return fmt.Sprintf("%s: %d %s with the keys #%s", f.concern, len(f.rows), noun, digest(f.rows))
+	return fmt.Sprintf("%s: %d %s with the keys #%016x", f.concern, len(f.rows), noun, f.digests()[len(f.rows)])
 }
 
-func digest(rows []row) string {
-	hash := xxhash.New()
-	for _, r := range rows {
+// digests returns the digest of the keys of the first n rows, for each n.
+func (f *File) digests() []uint64 {
+	hash, digests := xxhash.New(), make([]uint64, 1, len(f.rows)+1)
+	for _, r := range f.rows {
 		_, _ = hash.WriteString(r.key) // it never fails
 		_, _ = hash.WriteString("\x00")
+		digests = append(digests, hash.Sum64())
 	}
-	return fmt.Sprintf("%016x", hash.Sum64())
+	return digests
 }
 
 // Outcome describes the result of Run for the audit log, from which the next load of the file continues.
@@ -119,40 +123,52 @@ type history struct {
 	loaded, repeated bool
 }
 
+// historyIn replays the loads in the audit log. Any of them may have stored a row that a later one did not have.
 func (f *File) historyIn(audit []*rkcyv1.Operation) history {
-	h := history{fates: make([]fate, len(f.rows))}
-	digests := map[int]string{}
-	for _, op := range slices.Backward(audit) {
+	h := history{fates: bytes.Repeat([]fate{left}, len(f.rows))}
+	digests := f.digests()
+	for _, op := range audit {
 		if op.GetAction() != Action || !strings.HasPrefix(op.GetSubject(), f.concern+": ") {
 			continue
 		}
-		isLatest := !h.loaded
 		h.loaded = true
-		subject := subjectForm.FindStringSubmatch(op.GetSubject())
-		if subject == nil {
-			continue
-		}
-		n, _ := strconv.Atoi(subject[2])
-		if n <= len(f.rows) && digests[n] == "" {
-			digests[n] = digest(f.rows[:n])
-		}
-		if digests[n] != subject[3] {
-			continue
-		}
-		h.repeated = true
-		notStored := left
-		if !isLatest { // another file may have had those rows
-			notStored = unsure
-		}
-		copy(h.fates[n:], bytes.Repeat([]fate{notStored}, len(f.rows)-n))
-		if outcome := outcomeForm.FindStringSubmatch(op.GetOutcome()); outcome != nil { // a killed load has none
+		n := commonRows(op.GetSubject(), digests)
+		h.repeated = h.repeated || n > 0
+		outcome := outcomeForm.FindStringSubmatch(op.GetOutcome())
+		switch {
+		case n == 0: // another file, which may have had any of the rows
+			doubt(h.fates)
+		case outcome == nil: // a killed load
+			doubt(h.fates[:n])
+		default:
 			copy(h.fates, bytes.Repeat([]fate{stored}, n))
-			mark(h.fates[:n], outcome[1], notStored)
+			mark(h.fates[:n], outcome[1], left)
 			mark(h.fates[:n], outcome[2], unsure)
 		}
-		break
+	}
+	if !h.loaded { // the entries may have expired
+		doubt(h.fates)
 	}
 	return h
+}
+
+// commonRows returns the number of rows in the file of an earlier load, if the file with the given digests begins with
+// all of them, and otherwise 0.
+func commonRows(subject string, digests []uint64) int {
+	parts := subjectForm.FindStringSubmatch(subject)
+	if parts == nil {
+		return 0
+	}
+	n, _ := strconv.Atoi(parts[2])
+	if n >= len(digests) || fmt.Sprintf("%016x", digests[n]) != parts[3] {
+		return 0
+	}
+	return n
+}
+
+// doubt makes the rows that were left unsure.
+func doubt(fates []fate) {
+	copy(fates, bytes.ReplaceAll(fates, []fate{left}, []fate{unsure}))
 }
 
 // Prepare decides which rows Run creates. audit is the audit log, oldest first. Unless Resume is set, Prepare returns an
@@ -173,7 +189,9 @@ func (l *Load) Prepare(ctx context.Context, audit []*rkcyv1.Operation) error {
 	h := l.File.historyIn(audit)
 	// This is an edited file whose rows were deleted, unless so much was deleted that most keys are suspects.
 	mostlyDeleted := h.loaded && suspects > len(rows)/2 && len(deleted) < math.MaxUint16/4
-	isRepeat := h.repeated || h.loaded && l.Resume || mostlyDeleted || slices.Contains(exists, true)
+	// Far more suspects than chance explains need no audit log, whose entries expire.
+	unlikely := float64(suspects) > chanceFactor*float64(len(rows))*float64(len(deleted))/(math.MaxUint16+1)
+	isRepeat := h.repeated || h.loaded && l.Resume || mostlyDeleted || unlikely || slices.Contains(exists, true)
 
 	l.fates = h.fates
 	for i, r := range rows {
