@@ -197,19 +197,20 @@ func TestPlannedFields(t *testing.T) {
 }
 
 // Any bytes that the runtime accepts give the row of the value that it reads. Two encodings in a row have fields out of
-// order, lists in two parts, messages to merge, and several members of a oneof.
+// order, lists in two parts, messages to merge, and several members of a oneof. A single one with a flipped bit may still
+// be regular, and is then read without the runtime.
 func TestUnusualEncodingsGiveTheSameRow(t *testing.T) {
 	for _, newMessage := range []func() proto.Message{everything, tree, allKinds(t)} {
 		codec := codecOf(newMessage)
-		for seed := range 300 {
+		for seed := range 450 {
 			r := rand.New(rand.NewPCG(uint64(seed), 17))
 			var raw []byte
-			for range 2 {
+			for range 2 - seed%3/2 {
 				m := newMessage()
 				random.Message(r, m)
 				raw, _ = proto.MarshalOptions{}.MarshalAppend(raw, m)
 			}
-			if seed%2 == 1 && len(raw) > 0 {
+			if seed%3 > 0 && len(raw) > 0 {
 				raw[r.IntN(len(raw))] ^= 1 << r.IntN(8)
 			}
 			var row rkcyimpl.Row
