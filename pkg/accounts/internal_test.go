@@ -219,8 +219,8 @@ func TestFloodDelaysOtherLanesLittle(t *testing.T) {
 		}
 		flood.Wait()
 		time.Sleep(took)
-		if left := q.workers.Total() + q.strangers.Total(); left != 0 {
-			t.Errorf("%d tickets are left", left)
+		if q.waiting != 0 || len(q.lanes) != 0 {
+			t.Errorf("%d requests and %d lanes are left", q.waiting, len(q.lanes))
 		}
 	})
 }

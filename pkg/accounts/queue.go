@@ -4,8 +4,6 @@ import (
 	"context"
 	"sync"
 	"time"
-
-	"github.com/rocketcycle/rocketcycle/internal/limit"
 )
 
 const (
@@ -30,67 +28,98 @@ type lane struct {
 // hashQueue shares the time for hashing passwords. Lanes take turns, so a flood from one address delays the others by only
 // one hash each. It is safe for concurrent use.
 type hashQueue struct {
-	// workers has a place for each hash that is running or resting.
-	workers limit.Queue[lane]
+	// workers has an element for each hash that is running or resting.
+	workers chan struct{}
 	// strangers admits the unknown devices to workers. However many there are, a known device waits for only a few.
-	strangers limit.Queue[lane]
-	// joining keeps the number of waiting requests from growing between its check and the Join.
-	joining sync.Mutex
+	strangers chan struct{}
+
+	mu      sync.Mutex
+	lanes   map[lane]*laneState
+	waiting int
+}
+
+type laneState struct {
+	turn    chan struct{}
+	waiting int
 }
 
 // newHashQueue returns a queue that uses at most a quarter of the given cores, or half of a single one.
 func newHashQueue(cores int) *hashQueue {
 	n := max(1, cores/2)
-	return &hashQueue{workers: limit.Queue[lane]{Places: n}, strangers: limit.Queue[lane]{Places: n}}
+	return &hashQueue{workers: make(chan struct{}, n), strangers: make(chan struct{}, n), lanes: map[lane]*laneState{}}
 }
 
 // run waits for the lane's turn, and calls admit, which may refuse the request. It then waits for a worker, and calls hash.
-// If ctx ends first, it returns errBusy: nothing has been done, which the context's error would not say.
 func (q *hashQueue) run(ctx context.Context, l lane, admit func() error, hash func()) error {
-	ticket := q.join(l)
-	if ticket == nil {
-		return errBusy()
+	state, err := q.join(l)
+	if err != nil {
+		return err
 	}
-	defer ticket.LeaveLine()
+	defer q.leave(l, state)
 	ctx, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
-	if ticket.AwaitTurn(ctx) != nil {
-		return errBusy()
+	if err := acquire(ctx, state.turn); err != nil {
+		return err
 	}
+	defer func() { <-state.turn }()
 	if err := admit(); err != nil {
 		return err
 	}
 	if !l.known {
-		stranger, err := q.strangers.Acquire(ctx, l)
-		if err != nil {
-			return errBusy()
+		if err := acquire(ctx, q.strangers); err != nil {
+			return err
 		}
-		defer stranger.Leave()
+		defer func() { <-q.strangers }()
 	}
-	if ticket.AwaitPlace(ctx) != nil {
-		ticket.LeavePlace()
-		return errBusy()
+	if err := acquire(ctx, q.workers); err != nil {
+		return err
 	}
 	began := time.Now()
 	// The worker rests for as long as it has worked. Otherwise a flood would take one of two cores, and more for its garbage.
-	defer func() { time.AfterFunc(min(time.Since(began), maxRest), ticket.LeavePlace) }()
+	defer func() { time.AfterFunc(min(time.Since(began), maxRest), func() { <-q.workers }) }()
 	hash()
 	return nil
 }
 
-// join returns a ticket in the lane, or nil if too many requests are waiting.
-func (q *hashQueue) join(l lane) *limit.Ticket[lane] {
-	q.joining.Lock()
-	defer q.joining.Unlock()
-	most := full
+func (q *hashQueue) join(l lane) (*laneState, error) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	state := q.lanes[l]
+	limit := full
 	switch {
-	case q.workers.Len(l) > 0:
-		most = crowded
+	case state != nil:
+		limit = crowded
 	case l.known:
-		most = 2 * full
+		limit = 2 * full
 	}
-	if q.workers.Total() >= most {
+	if q.waiting >= limit {
+		return nil, errBusy()
+	}
+	if state == nil {
+		state = &laneState{turn: make(chan struct{}, 1)}
+		q.lanes[l] = state
+	}
+	state.waiting++
+	q.waiting++
+	return state, nil
+}
+
+func (q *hashQueue) leave(l lane, state *laneState) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.waiting--
+	state.waiting--
+	if state.waiting == 0 {
+		delete(q.lanes, l)
+	}
+}
+
+// acquire takes a place in a semaphore. Goroutines get their places in the order in which they began to wait.
+func acquire(ctx context.Context, semaphore chan<- struct{}) error {
+	select {
+	case semaphore <- struct{}{}:
 		return nil
+	case <-ctx.Done():
+		return errBusy() // nothing has been done, which the context's error would not say
 	}
-	return q.workers.Join(l)
 }
