@@ -82,7 +82,7 @@ func (office) Gather(tx txn.Tx, in *officev1.Ref) (*officev1.Dossier, error) {
 }
 
 func (office) Negotiate(tx txn.Tx, in *officev1.Ref) (*officev1.Profile, error) {
-	return officev1.Profiles(tx).Raise(in.GetId(), &officev1.Text{}).Get()
+	return officev1.Profiles(tx).Trusted().Raise(in.GetId(), &officev1.Text{}).Get()
 }
 
 func (office) Remind(saga txn.Saga, in *officev1.Ref) (*officev1.Text, error) {
