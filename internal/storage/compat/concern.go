@@ -65,6 +65,10 @@ func (c *comparison) table(name string, old, now protoreflect.MessageDescriptor)
 				option.name, option.was)
 		}
 	}
+	if was.GetVersionColumns() && !is.GetVersionColumns() { // adding the option is safe, because the versions carry over
+		c.misread(now, "the versions of its instances are in its table, and would not be found without version_columns; "+
+			"restore the option")
+	}
 }
 
 // keyColumns reports a key that has gained or lost a column.

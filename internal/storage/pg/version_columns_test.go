@@ -2,10 +2,12 @@ package pg
 
 import (
 	"encoding/json"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -70,6 +72,38 @@ ALTER TABLE part ADD COLUMN rkcy_time timestamptz;`
 		t.Fatal(err)
 	}
 	wantTable(t, upgraded, "SELECT key FROM rkcy_rejected", "(1/foreign)")
+}
+
+func TestVersionColumnsOfLargePartitionedRows(t *testing.T) {
+	m := existing(t, "page", "id integer key", "views integer", "body text")
+	m.VersionColumns = true
+	target := sharedDatabase(t)(t, `CREATE TABLE page (id int PRIMARY KEY, views int NOT NULL, body text NOT NULL,
+		rkcy_version bigint, rkcy_time timestamptz) PARTITION BY RANGE (id);
+		CREATE TABLE page_rest PARTITION OF page DEFAULT;
+		INSERT INTO page VALUES (1, 0, 'untouched'), (2, 0, 'carried');
+		INSERT INTO rkcy_instance VALUES ('page', '2', 9, now())`, m)
+	body := noise(1, 10_000)
+	write := func(version uint64) []string {
+		b := put(t, m, 0, "3", int(version), body)
+		b.Changes[0].After.Version = version
+		writeChanges(t, target, b)
+		wantStored(t, target, "page", b.Changes[0])
+		return chunksOf(t, target, "page_rest")
+	}
+	if first, second := write(4), write(5); len(first) != 1 || !slices.Equal(first, second) {
+		t.Errorf("the stored values were %v, and then %v, want the same one", first, second)
+	}
+	page, err := target.List(t.Context(), pglist.Request{Concern: "page"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var versions []uint64
+	for _, row := range page.Instances {
+		versions = append(versions, row.Instance.GetVersion())
+	}
+	if want := []uint64{1, 9, 5}; !slices.Equal(versions, want) {
+		t.Errorf("the list has the versions %v, want %v", versions, want)
+	}
 }
 
 // Release 0.1.0 stops at a model whose message is not among its types. It would ignore any other mark.

@@ -43,6 +43,14 @@ message Member {
   int32 shirt = 5;
   string cart = 6 [(rkcy.v1.field).refers_to = "Cart"];
 }
+message Part {
+  option (rkcy.v1.concern) = {existing: true, version_columns: true, table: "part"};
+  string code = 1 [(rkcy.v1.field).key = true];
+}
+message Tool {
+  option (rkcy.v1.concern) = {existing: true, table: "tool"};
+  string code = 1 [(rkcy.v1.field).key = true];
+}
 message Payment { string from = 1; int64 cents = 2; optional int32 tip = 3; optional bool urgent = 4; }
 message Receipt { uint32 serial = 1; }
 message Query { string text = 1; }
@@ -69,6 +77,9 @@ service Shop {
 		"what is not stored":         {[]string{"message Seen { string by = 1; }", "message Seen {}"}, nil},
 		"a command": {[]string{"  rpc Empty(Add) returns (Cart);\n", ""},
 			[]string{"shop.proto:3: message Cart: the command Empty was removed", `add the entry {retired: "Empty"}`}},
+		"version columns are added": {[]string{`table: "tool"`, `table: "tool", version_columns: true`}, nil},
+		"version columns are removed": {[]string{"version_columns: true, ", ""},
+			[]string{"message Part: the versions of its instances are in its table"}},
 		"normalize is added": {[]string{"field).unique = true", "field) = {unique: true, normalize: true}"},
 			[]string{"field Member.email: the existing values were reserved with normalize: false"}},
 		"normalize is removed": {[]string{", normalize: true", ""}, []string{"field Member.nick", "normalize: true"}},
