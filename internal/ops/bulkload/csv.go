@@ -20,7 +20,8 @@ const (
 
 var (
 	errEncoding = errors.New(`the text is not in UTF-8; save the file as "CSV UTF-8", or convert it with iconv`)
-	errQuote    = errors.New(`a cell begins with a quote, but does not end with one; put all of it in quotes, and write "" for a quote within`)
+	errQuote    = errors.New("a cell begins with a quote, but does not end with one; " +
+		`put all of it in quotes, and write "" for a quote within`)
 )
 
 // header is the line of a CSV file that names the fields.
