@@ -76,7 +76,8 @@ func TestOneHistoryHasTheSameAnswersEverywhere(t *testing.T) {
 					}
 					for i := range min(len(answers), len(reference)) {
 						if answers[i] != reference[i] {
-							t.Fatalf("%+v on %s differs from the first run:\n got: %s\nwant: %s", v, transport, answers[i], reference[i])
+							t.Fatalf("%+v on %s differs from the first run:\n got: %s\nwant: %s",
+								v, transport, answers[i], reference[i])
 						}
 					}
 				}

@@ -130,7 +130,8 @@ func (p *slowPlatform) write(caller string, bulk bool, perSecond int, lasting ti
 			if bulk {
 				_, err = games[i%2].CreateOffer(ctx, &rpgv1.TradeRequest{})
 			} else {
-				_, err = games[i%2].CreatePlayer(ctx, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Username: fmt.Sprint(caller, p.players.Add(1))}})
+				player := &rpgv1.Player{Username: fmt.Sprint(caller, p.players.Add(1))}
+				_, err = games[i%2].CreatePlayer(ctx, &rpgv1.CreatePlayerRequest{Player: player})
 			}
 			mu.Lock()
 			defer mu.Unlock()

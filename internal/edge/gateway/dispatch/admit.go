@@ -44,7 +44,8 @@ func (c *Calls) resolve(r *RequestCtx) (st *status.Status) {
 	r.Deadline = r.Start.Add(timeout)
 	st = CheckHeader(r)
 	if st == nil && r.Conn.Discards && slices.ContainsFunc(r.Header, func(f Field) bool { return frame.IsCredential(f.Name) }) {
-		return rpcstatus.New(codes.InvalidArgument, "", nil, "the request of a schedule or source cannot have credentials; remove the header")
+		return rpcstatus.New(codes.InvalidArgument, "", nil,
+			"the request of a schedule or source cannot have credentials; remove the header")
 	}
 	return st
 }

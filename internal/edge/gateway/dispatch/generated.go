@@ -137,7 +137,9 @@ func (c *Calls) plan(r *RequestCtx) (st *status.Status) {
 
 func (g *generated) plan(r *RequestCtx) error {
 	m, o, out := r.Target, &r.options, &r.transaction.request
-	*out = txnsubmit.Request{Deadline: r.Deadline, Method: m.ShortName, From: r.Client.Name, Caller: r.Client.Caller, Submitted: r.Submitted}
+	*out = txnsubmit.Request{
+		Deadline: r.Deadline, Method: m.ShortName, From: r.Client.Name, Caller: r.Client.Caller, Submitted: r.Submitted,
+	}
 	var in proto.Message
 	body, verbatim := g.verbatimBody(r)
 	if !verbatim {

@@ -51,7 +51,8 @@ func (r *RequestCtx) readOptions() (err error) {
 	o.explain = len(on) == 1 && on[0] == "true"
 	// An explanation shows everything that a function has read, even if the function then denies the request.
 	if p := &r.Client.principal; o.explain && r.Client.identified && p.Role < auth.Operator {
-		return txn.Errorf(errcode.PermissionDenied, "%s requires the role %s; %s has the role %s", ExplainKey, auth.Operator, p.ID(), p.Role)
+		return txn.Errorf(errcode.PermissionDenied, "%s requires the role %s; %s has the role %s",
+			ExplainKey, auth.Operator, p.ID(), p.Role)
 	}
 	if err := r.readKey(); err != nil {
 		return err

@@ -138,7 +138,8 @@ func checkWireStream() error {
 		err = conn.Invoke(context.Background(), "/rkcy.Probe/Probe", &emptypb.Empty{}, &emptypb.Empty{})
 	}
 	if err != nil {
-		return fmt.Errorf("the edge cannot use google.golang.org/grpc %s; require the version in Rocketcycle's go.mod: %w", grpc.Version, err)
+		return fmt.Errorf("the edge cannot use google.golang.org/grpc %s; require the version in Rocketcycle's go.mod: %w",
+			grpc.Version, err)
 	}
 	return nil
 }
