@@ -56,7 +56,8 @@ type Route struct {
 	MaxRequestBytes int64
 	// MaxResponseBytes, if set, is the largest body of a response, which is then sent as the handler writes it. The handler
 	// must first read its request, and run any transaction that writes. An error after that breaks the connection.
-	// Default: 16 MiB. See docs/guide/files.md.
+	// Default: 16 MiB. See docs/guide/files.md. A response of the type text/event-stream needs this field too. It counts
+	// as a subscription, and lasts while it sends heartbeats.
 	MaxResponseBytes int64
 	// Handler returns the handler, which must pass the request's context to the runner. The runner can run any
 	// function, even an internal one. See edge.WriteError for reporting its errors.

@@ -16,7 +16,8 @@ import (
 
 func TestGuestGetsEventsUntilSessionEnds(t *testing.T) {
 	p := platformtest.Start(t, platformtest.Config{RequireCredentials: true, Application: platform.Application{
-		Name: "inbox", Concerns: []platform.Concern{pb.NewSession(nil), pb.NewInbox(nil)}, Services: []platform.Service{recipes.InboxService()},
+		Name: "inbox", Concerns: []platform.Concern{pb.NewSession(nil), pb.NewInbox(nil)},
+		Services: []platform.Service{recipes.InboxService()},
 	}})
 	send := func(method, path string, cookies ...*http.Cookie) *http.Response {
 		request := must(http.NewRequestWithContext(t.Context(), method, p.HTTP()+path, nil))

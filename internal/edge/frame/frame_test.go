@@ -117,8 +117,8 @@ func TestResponsesShareFrame(t *testing.T) {
 
 func TestJSONEnvelopeInEverySpelling(t *testing.T) {
 	for text, want := range map[string]string{
-		" {\n\"requestId\" : \"1\" , \"body\" : { \"a\" : [ \"}\\\",:\" , {} ] } , \"accepted\" : true } ": `1 { "a" : [ "}\",:" , {} ] } true`,
-		`{"r\u0065quest_id":"\u0031\\","timeout":null,"headers":{},"accepted":false}`:                      `1\  false`,
+		` { "requestId" : "1" , "body" : { "a" : [ "}\",:" , {} ] } , "accepted" : true } `: `1 { "a" : [ "}\",:" , {} ] } true`,
+		`{"r\u0065quest_id":"\u0031\\","timeout":null,"headers":{},"accepted":false}`:       `1\  false`,
 		`{"x":1,"request_id":"1"}`:                       `1 unknown field "x"`,
 		`{"":1,"request_id":"1"}`:                        `1 unknown field ""`,
 		`{"request_id":"1","body":null,"body":{}}`:       `1 field "body" is given twice`,

@@ -165,7 +165,8 @@ func (s *connectServer) handle(c *connectCall) {
 func (s *connectServer) unary(ctx context.Context, in *connect.Request[connectRequest]) (*connect.Response[connectResponse], error) {
 	c := connectCallOf(ctx)
 	request := dispatch.WebCall{
-		Request: c.request, Client: c.client, Method: c.method, Codec: c.codec(), Body: in.Msg.body, Timeout: dispatch.BeforeClient(c.timeout),
+		Request: c.request, Client: c.client, Method: c.method, Codec: c.codec(), Body: in.Msg.body,
+		Timeout: dispatch.BeforeClient(c.timeout),
 	}
 	if len(request.Body) > s.web.Config.MaxRequestBytes { // only decode refuses it, and a call may not need to be decoded
 		request.Decode = func(v any) error { return s.decode(c.method, in.Msg, v) }
