@@ -33,6 +33,8 @@ func InboxService() service.Definition {
 func hashOf(token string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(token))) }
 
 // Join starts the session of a new guest.
+//
+//nolint:gosec // SetCookie adds the safe attributes
 func (Inbox) Join(ctx context.Context, runner txn.Runner, _ *emptypb.Empty) (*pb.Guest, error) {
 	token := rand.Text()
 	if err := edge.SetCookie(ctx, &http.Cookie{Name: "session", Value: token}); err != nil {

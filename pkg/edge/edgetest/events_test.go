@@ -111,7 +111,7 @@ func TestRouteEventsLastWhileTheyHaveHeartbeats(t *testing.T) {
 	}
 	stopped := time.Now()
 	e.Stop() // fails the test if the streams outlast the drain
-	if (<-ended).Before(stopped) || (<-ended).Before(stopped) {
+	if first, second := <-ended, <-ended; first.Before(stopped) || second.Before(stopped) {
 		t.Error("a stream with heartbeats has ended by itself")
 	}
 }

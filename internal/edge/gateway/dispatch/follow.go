@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -67,7 +68,7 @@ func (c *Calls) subscribe(ctx context.Context, step txn.Step, events chan<- *edg
 	}
 	in := &edgev1.SubscribeQueryRequest{
 		Service: step.Function[:dot], Method: step.Function[dot+1:], Request: request,
-		HeartbeatMs: uint32(min(c.Config.DefaultTimeout/3, time.Minute).Milliseconds()), // they keep a route's stream alive
+		HeartbeatMs: uint32(quantity.CeilMs(min(c.Config.DefaultTimeout/3, time.Minute))), // they keep a route's stream alive
 	}
 	// The query must not see the idempotency key and the options of the request, so it takes no values from ctx.
 	own, cancel := context.WithCancel(LayersFrom(ctx).clientContext())

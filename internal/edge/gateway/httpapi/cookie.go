@@ -34,6 +34,8 @@ func (g *Handler) withCookies(ctx context.Context) (context.Context, *cookies) {
 }
 
 // SetCookie implements edge.SetCookie.
+//
+//nolint:gosec // Secure is off only in development
 func SetCookie(ctx context.Context, cookie http.Cookie) error {
 	c, ok := ctx.Value(cookiesKey{}).(*cookies)
 	if !ok {

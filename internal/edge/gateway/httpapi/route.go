@@ -232,7 +232,7 @@ func writeBody(w http.ResponseWriter, code int, contentType string, body []byte)
 	w.Header().Set("Content-Type", contentType)
 	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	w.WriteHeader(code)
-	_, _ = w.Write(body) //nolint:gosec // JSON or protobuf, with a matching Content-Type
+	_, _ = w.Write(body)
 }
 
 func (g *Handler) noRoute(w http.ResponseWriter, r *http.Request, code int) {
