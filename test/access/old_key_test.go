@@ -143,7 +143,7 @@ func perform(ctx context.Context, runner txn.Runner, action string) (text string
 	case "trustedEdit":
 		_, err = txn.Do(ctx, runner, teamv1.DocUpdate(&teamv1.Doc{Id: own, Text: "edited"}, "text"))
 	case "promote":
-		_, err = txn.Do(ctx, runner, teamv1.MemberUpsert(member("acme", user, teamv1.Role_ADMIN), "role"))
+		_, err = txn.Do(ctx, runner, teamv1.MemberUpsert(member("acme", user, teamv1.Role_ADMIN), "role").Trusted())
 	case "leave":
 		_, err = txn.Do(ctx, runner, teamv1.TeamLeave(&teamv1.Ref{Id: "acme"}))
 	case "leaveFinally":
