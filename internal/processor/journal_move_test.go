@@ -45,7 +45,8 @@ func TestWorkerFollowsItsJournalUnderLoad(t *testing.T) {
 		wanted.Store((move + 1) % 2)
 		before := appended.Load()
 		testkit.Eventually(t, "the worker has moved", func() error {
-			if c := w.pipeline.committer.Load(); c == nil || c.journal.Partition().Partition != wanted.Load() || appended.Load() < before+5 {
+			c := w.pipeline.committer.Load()
+			if c == nil || c.journal.Partition().Partition != wanted.Load() || appended.Load() < before+5 {
 				return fmt.Errorf("the worker does not commit to partition %d", wanted.Load())
 			}
 			return nil
