@@ -44,7 +44,7 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// The limits for one trade. They include the storage worker and the history. A trade allocates 8,200 to 9,000 bytes,
+// The limits for one trade. They include the storage worker and the history. A trade allocates 8,000 to 8,800 bytes,
 // depending on how often the timing of the batches makes their buffers grow.
 const (
 	maxAllocations = 64
@@ -54,7 +54,7 @@ const (
 
 // The limits for one trade through an interceptor, which turns off the fast path.
 const (
-	maxInterceptedAllocations = 135
+	maxInterceptedAllocations = 130
 	maxInterceptedHeapBytes   = 15500
 )
 
