@@ -102,9 +102,6 @@ func (x *executor) advanceRun(r *run) {
 // park makes a suspended run wait for the instances that it lacks. It returns false if the run has to end instead.
 func (x *executor) park(r *run) bool {
 	p, k := r.p, r.parking
-	for steps := r.v.GetSteps(); r.settled < len(steps) && steps[r.settled].GetResult() != nil; {
-		r.settled++
-	}
 	lacking := r.lacking()
 	// The visit to an instance whose load has failed reports the error.
 	failed := slices.ContainsFunc(lacking, func(e *entry) bool { return x.loader.errOf(e.part, e.key) != nil })
@@ -124,6 +121,7 @@ func (x *executor) park(r *run) bool {
 		}
 	}
 	x.reserve(r)
+	r.settle()
 	if k.saved == nil {
 		k.saved = x.loads.save(p, k.before)
 		r.v.Txn.Pending = k.before.GetTxn().GetPending() // saving may have made it pending
@@ -133,6 +131,21 @@ func (x *executor) park(r *run) bool {
 	x.loads.wait(&w, fetches, needed)
 	x.env.stats.Parked++
 	return true
+}
+
+// settle forgets what must not outlast the wait of a run that is being parked.
+func (r *run) settle() {
+	steps := r.v.GetSteps()
+	for _, s := range steps[r.settled:] {
+		if e := r.find(s); e != nil {
+			e.blocked, e.awaited = e.part == nil, nil
+			e.Decoded = nil // it can be far larger than the results, which are all that the memory limit counts
+		}
+	}
+	for r.settled < len(steps) && steps[r.settled].GetResult() != nil {
+		r.settled++
+	}
+	r.target = nil // if the run has not opened it yet, others may queue for it meanwhile
 }
 
 // lacking returns the entries of this engine for which the outstanding calls wait, and that are not open.
@@ -192,12 +205,6 @@ func (x *executor) resumeRun(w *loadWaiter) bool {
 		return false
 	}
 	w.leave()
-	for _, s := range r.v.GetSteps()[r.settled:] {
-		if e := r.find(s); e != nil {
-			e.blocked, e.awaited = e.part == nil, nil
-		}
-	}
-	r.target = nil // if the run has not opened it yet, others may be waiting for it by now
 	x.env.cache.BeginRun()
 	x.advanceRun(r)
 	x.endCharge(cost)

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -229,27 +230,116 @@ func TestParkedRunContinuesOnAnotherWorker(t *testing.T) {
 	x.wantClean()
 }
 
-// The run loses its reservations in a partition that its engine gives up, so it must not continue.
+// The run loses its reservations in a partition that its engine gives up, so it must not continue. Those who wait for its
+// reservations go first.
 func TestParkedRunIsDroppedWithAnyOfItsPartitions(t *testing.T) {
-	for _, dropped := range simConcerns {
+	for i, dropped := range simConcerns {
 		t.Run(dropped, func(t *testing.T) {
 			x := newColdTable(t)
-			w := x.engines["alpha"]
-			w.owns = append(w.owns, x.engines["beta"].owns...)
+			// One worker has both partitions, and the other is about to get one.
+			kept, both, next := simConcerns[1-i], x.engines["alpha"], x.engines["beta"]
+			both.owns, next.owns = append(both.owns, next.owns...), nil
+			x.takeOver("beta")
 			x.takeOver("alpha")
 			e, cold := x.engine(), x.coldCalls("Append", nil)
 			e.env.cfg.keepAfter = 0
-			x.submitFunc(request{}, func(tx txn.Tx) (proto.Message, error) {
+			s := x.submitFunc(request{}, func(tx txn.Tx) (proto.Message, error) {
 				if _, err := lines("alpha/k0 Append", "beta/k0 Append")(tx); err != nil {
 					return nil, err
 				}
 				return cold(tx)
 			})
 			x.workUntilParked(4)
-			e.Drop(logrecord.TopicPartition{Topic: processTopic(dropped)})
-			if p := e.env.sorted[0]; p.locks.Holders() > 0 || x.began == 0 || len(x.ended) != x.began {
-				t.Errorf("%d holders are left, and %d of %d runs have ended", p.locks.Holders(), len(x.ended), x.began)
+			waiters := []*simTxn{x.send(time.Hour, "alpha/k0 Append"), x.send(time.Hour, "beta/k0 Append")}
+			x.workUntilParked(6)
+			x.wantWaiting(waiters...)
+
+			tp := logrecord.TopicPartition{Topic: processTopic(dropped)}
+			x.cluster.flush(both)
+			x.cluster.writeCheckpoints(both, e.FinalCheckpoints([]logrecord.TopicPartition{tp}))
+			e.Drop(tp)
+			if p := e.env.sorted[0]; p.locks.Holders() > 0 || x.began == 0 || len(x.ended) != x.began || !e.Pending() {
+				t.Errorf("%d holders are left, %d of %d runs have ended, and work is pending: %v",
+					p.locks.Holders(), len(x.ended), x.began, e.Pending())
 			}
+			both.owns, next.owns = []logrecord.TopicPartition{{Topic: processTopic(kept)}}, []logrecord.TopicPartition{tp}
+			x.engines[kept], x.engines[dropped] = both, next
+			x.takeOver(dropped)
+			x.rest()
+			x.wantPaths(s, 1, append(slices.Clone(coldInstances), "alpha/k0", "beta/k0")...)
+			x.wantPaths(waiters[0], 1, "alpha/k0")
+			x.wantPaths(waiters[1], 1, "beta/k0")
+			x.wantClean()
+		})
+	}
+}
+
+// A backfill must not begin while a run that has not maintained its index can still commit.
+func TestParkedRunHoldsBackTheIndexRevision(t *testing.T) {
+	x := newColdTable(t)
+	x.submitFunc(request{}, x.coldCalls("Append", nil))
+	x.workUntilParked(1)
+	x.engine().SetIndexes(&modelapi.Indexes{Revision: 7})
+	settled := func() uint64 {
+		x.part("alpha").settleRevision()
+		return x.part("alpha").reports.settled
+	}
+	x.workUntilParked(3)
+	during := settled()
+	x.rest()
+	if after := settled(); during != 0 || after != 7 {
+		t.Errorf("the revision is %d during the run and %d after it, want 0 and 7", during, after)
+	}
+}
+
+// The memory limit counts only results, and a read-only command can have a small one for a large instance.
+func TestParkedRunKeepsNoDecodedInstances(t *testing.T) {
+	x := newColdTable(t)
+	x.submitFunc(request{}, x.coldCalls("Look", nil))
+	x.workUntilParked(3)
+	run := x.part("alpha").loads.matching(func(w *loadWaiter) bool { return w.run != nil })[0].run
+	for _, e := range run.opened {
+		if e.Decoded != nil {
+			t.Errorf("instance %s is still decoded", e.key)
+		}
+	}
+	x.rest()
+	x.wantClean()
+}
+
+// A function that is dropped must have no effect, whatever it makes of the error that ends its wait.
+func TestDroppedFunctionHasNoEffect(t *testing.T) {
+	for name, react := range map[string]func(txn.Tx){
+		"it succeeds":    func(txn.Tx) {},
+		"it panics":      func(txn.Tx) { panic("on purpose") },
+		"it makes calls": func(tx txn.Tx) { _, _ = callLine(tx, "alpha/k0 Append").Get() },
+		"it never gives up": func(tx txn.Tx) {
+			defer func() { _ = recover() }()
+			for {
+				_, _ = callLine(tx, "alpha/k0 Look").Get()
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			x := newColdTable(t)
+			x.cache("alpha/k0")
+			cold, reacts := x.coldCalls("Append", nil), false
+			s := x.submitFunc(request{}, func(tx txn.Tx) (proto.Message, error) {
+				if _, err := cold(tx); err != nil && reacts {
+					react(tx)
+				}
+				return &list{}, nil
+			})
+			x.workUntilParked(2)
+			reacts = true
+			for w := range x.part("alpha").loads.waiters {
+				x.engine().executor.rewind(w)
+			}
+			x.rest()
+			wantCode(t, s, 0)
+			x.wantPaths(s, 1, coldInstances...)
+			x.wantPaths(s, 0, "alpha/k0")
+			x.wantClean()
 		})
 	}
 }

@@ -7,8 +7,8 @@ import (
 )
 
 // A Coroutine keeps a function in memory while it needs a result, so that it can continue instead of being replayed.
-// The function cannot tell the difference, and the recorded calls remain all the state that its transaction has. It is
-// therefore always safe to Stop a Coroutine, and to replay the function later.
+// A function that shares nothing with others cannot tell the difference, and the recorded calls remain all the state
+// that its transaction has. It is therefore always safe to Stop a Coroutine, and to replay the function later.
 //
 // The function runs on a goroutine of its own, but only during a call of a method, to which it passes on a panic or
 // runtime.Goexit. The owner must call Stop in the end. The zero value is ready for use, and a nil *Coroutine always
