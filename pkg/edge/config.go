@@ -54,7 +54,7 @@ type Config struct {
 	DrainTimeout time.Duration
 	// AllowedOrigins lists the origins (scheme://host[:port]) from which browsers may call the edge
 	// over HTTP and WebSocket. "*" allows any origin. The edge's own origin is always allowed.
-	// Cross-origin requests with cookies are not supported.
+	// A cookie identifies a caller only at that origin, and at those that are listed by name.
 	AllowedOrigins []string
 	// Hosts lists additional values that are accepted in the Host header. To prevent DNS rebinding,
 	// a server that listens on loopback without an Authenticator accepts only local names, these
@@ -82,7 +82,8 @@ type Config struct {
 	// authenticate the other requests, and limits only the size of their bodies and the time to send them.
 	Frontend http.Handler
 	// Wrap, if set, is middleware around the HTTP handler for the methods, routes and Frontend. It runs before the edge
-	// authenticates or limits a request. It does not see the gRPC address, WebSockets or the health checks.
+	// authenticates or limits a request. It does not see the gRPC address, WebSockets or the health checks. It turns
+	// off rkcy.edge.v1.QueueService, whose calls it could not see either, so browsers send one write at a time.
 	Wrap func(api http.Handler) http.Handler
 	// Authenticator, if set, identifies callers. The server rejects a caller that cannot be
 	// identified or whose role is too low, and an end user unless the method has the option end_users. If nil,

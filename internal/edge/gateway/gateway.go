@@ -87,7 +87,9 @@ func New(cfg dispatch.Config, services ...dispatch.Service) (_ *Gateway, err err
 
 // register adds the services and the built-in services to the gRPC server.
 func (s *Gateway) register(list []dispatch.Service) error {
-	if !s.calls.Config.WebSocket.Disabled { // like a WebSocket, a queue hides its calls from middleware and proxies
+	// Like a WebSocket, a queue hides its calls from middleware and proxies. But clients use it without being asked to, and
+	// only under load, so middleware would miss some writes of the application's own pages.
+	if !s.calls.Config.WebSocket.Disabled && s.calls.Config.Wrap == nil {
 		list = append(slices.Clip(list), queueService{calls: s.calls}.service())
 	}
 	services, err := s.calls.Register(list)

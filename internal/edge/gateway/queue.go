@@ -38,7 +38,7 @@ func (q queueService) Run(in *edgev1.Queue, out grpc.ServerStreamingServer[edgev
 	}
 	err := out.Send(&edgev1.QueueResult{})
 	for waited := time.Duration(0); err == nil; requests = requests[1:] {
-		r := q.call(out.Context(), requests[0], waited)
+		r := q.call(out.Context(), requests[0], waited, len(requests) == len(in.GetRequests()))
 		waited = time.Since(arrived)
 		goesOn := len(requests) > 1 && isFinal(r) && waited < maxQueueTime && !hasExpired(requests[1], waited)
 		response := httpapi.ResponseOf(r, true)
@@ -52,11 +52,10 @@ func (q queueService) Run(in *edgev1.Queue, out grpc.ServerStreamingServer[edgev
 }
 
 // call runs a request that has waited for the given time. It counts toward its caller's limits like any other.
-func (q queueService) call(ctx context.Context, e *edgev1.Envelope, waited time.Duration) *dispatch.RequestCtx {
+func (q queueService) call(ctx context.Context, e *edgev1.Envelope, waited time.Duration, isFirst bool) *dispatch.RequestCtx {
 	conn := dispatch.EnclosedConn(ctx)
 	conn.Protocol = "queue"
 	conn.Header = dispatch.InheritedMetadata(ctx)
-	conn.Enclosed = false
 	timeout, invalid := dispatch.TimeoutOf(e.GetTimeout(), waited+q.calls.Config.DefaultTimeout)
 	if invalid != nil {
 		return &dispatch.RequestCtx{Status: invalid}
@@ -65,6 +64,10 @@ func (q queueService) call(ctx context.Context, e *edgev1.Envelope, waited time.
 	for name, value := range e.GetHeaders() {
 		r.Header = append(r.Header, dispatch.Field{Name: name, Value: value})
 	}
+	// The queue's own admission pays for its first request. Otherwise a caller with room for one request would spend it on
+	// the queue in every retry, and never write. A request with its own credentials may be another caller's.
+	_, credentials := r.Credential()
+	conn.Enclosed = isFirst && credentials == 0
 	q.calls.Call(conn, r)
 	return r.Wait()
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -15,6 +16,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -22,12 +24,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
+	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
 func newGame(t *testing.T) txn.Runner {
@@ -101,6 +105,28 @@ func TestQueueGoesOnOnlyAfterFinalOutcome(t *testing.T) {
 	got, _, err := runQueue(t.Context(), user, &edgev1.Envelope{Method: rpgv1.RpgService_FundCharacter_FullMethodName})
 	if !slices.Equal(got, []codes.Code{codes.PermissionDenied}) {
 		t.Errorf("an end user's call of a method for staff got %v (%v)", got, err)
+	}
+}
+
+func TestQueueNeedsRoomForOnlyOneRequest(t *testing.T) {
+	frozen := func() time.Time { return time.Unix(1e9, 0) }
+	for name, cfg := range map[string]edge.Config{
+		"in flight": {MaxInFlight: 1},
+		"rate":      {Callers: []*platformv1.CallerLimit{{Caller: new("*"), Rate: new(int32(1))}}, Clock: frozen},
+	} {
+		e := edgetest.Start(t, edgetest.Config{Services: rpgedge.Services(), Runner: newGame(t), Edge: cfg})
+		got, last, err := runQueue(t.Context(), e.Connect(), createPlayer("a", "a"), createPlayer("b", "b"))
+		if !slices.Equal(got, []codes.Code{codes.OK, codes.ResourceExhausted}) || !last {
+			t.Errorf("%s: got %v, last %t (%v)", name, got, last, err)
+		}
+	}
+}
+
+func TestQueueDoesNotHideWritesFromMiddleware(t *testing.T) {
+	wrap := func(next http.Handler) http.Handler { return next }
+	e := edgetest.Start(t, edgetest.Config{Services: rpgedge.Services(), Runner: newGame(t), Edge: edge.Config{Wrap: wrap}})
+	if got, _, err := runQueue(t.Context(), e.Connect(), createPlayer("a", "a")); status.Code(err) != codes.Unimplemented {
+		t.Errorf("got %v (%v)", got, err)
 	}
 }
 
