@@ -57,6 +57,12 @@ func sendEvents(txn.Runner) http.Handler {
 					return
 				}
 			}
+		case "for-user":
+			ctx := txn.WithCaller(r.Context(), txn.Caller{ID: "jwt:ann", Name: "ann", EndUser: true})
+			for _, err := range edge.Follow(ctx, txn.Invoke[*rpgv1.Player](txn.Function{Name: "a.B.Quiet"}, &rpgv1.Player{})) {
+				_, _ = fmt.Fprint(w, err)
+				break
+			}
 		default:
 			_ = send(":\n")
 			<-r.Context().Done()
@@ -113,6 +119,14 @@ func TestRouteEventsLastWhileTheyHaveHeartbeats(t *testing.T) {
 	e.Stop() // fails the test if the streams outlast the drain
 	if first, second := <-ended, <-ended; first.Before(stopped) || second.Before(stopped) {
 		t.Error("a stream with heartbeats has ended by itself")
+	}
+}
+
+//nolint:bodyclose // startEvents closes them
+func TestFollowDoesNotShowUserWhatStaffSees(t *testing.T) {
+	_, open := startEvents(t, edge.Config{})
+	if body, _ := io.ReadAll(open("/events/for-user").Body); !strings.Contains(string(body), "for another caller") {
+		t.Errorf("got %s", body)
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -56,7 +57,11 @@ func (c *Calls) Follow(ctx context.Context, step txn.Step, yield func(*txn.Resul
 // subscribe sends the events of a live query until ctx ends.
 func (c *Calls) subscribe(ctx context.Context, step txn.Step, events chan<- *edgev1.QueryEvent) error {
 	m, dot := c.Methods[edgev1.PushService_SubscribeQuery_FullMethodName], strings.LastIndex(step.Function, ".")
+	layers, caller := LayersFrom(ctx), access.CallerFrom(ctx)
 	switch {
+	case caller.EndUser && caller != layers.client.Caller: // the query would show what the client may see, not that user
+		return txn.Errorf(errcode.Internal,
+			"%s cannot be followed for another caller than that of the request; use the request's context", step)
 	case m == nil:
 		return txn.Errorf(errcode.Unimplemented, "this edge has no live queries; in tests, use platformtest")
 	case dot < 0:
@@ -71,7 +76,7 @@ func (c *Calls) subscribe(ctx context.Context, step txn.Step, events chan<- *edg
 		HeartbeatMs: uint32(quantity.CeilMs(min(c.Config.DefaultTimeout/3, time.Minute))), // they keep a route's stream alive
 	}
 	// The query must not see the idempotency key and the options of the request, so it takes no values from ctx.
-	own, cancel := context.WithCancel(LayersFrom(ctx).clientContext())
+	own, cancel := context.WithCancel(layers.clientContext())
 	defer cancel()
 	defer context.AfterFunc(ctx, cancel)()
 	stream := NewLocalStream(own, Origin{}, InheritedMetadata(ctx), m, func(v any) error {
