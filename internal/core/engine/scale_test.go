@@ -199,7 +199,9 @@ func leaderboard(n int) *benchApp {
 	d.Indexes[0].Order = func(m proto.Message) []byte { // as for an int64
 		return binary.BigEndian.AppendUint64(nil, m.(*indexed.Ticket).GetSize()|1<<63)
 	}
-	player := func(i int) *indexed.Ticket { return &indexed.Ticket{Id: "s" + strconv.Itoa(i), Size: random.Uint64N(maxScore)} }
+	player := func(i int) *indexed.Ticket {
+		return &indexed.Ticket{Id: "s" + strconv.Itoa(i), Size: random.Uint64N(maxScore)}
+	}
 	for i := range n {
 		p := player(i)
 		insert(rows, d.Indexes[0], p, p.GetId())
