@@ -19,7 +19,7 @@ function parse(path, text) {
       if (/^-?\d+$/.test(source) && source !== JSON.stringify(v) && !Number.isSafeInteger(v)) throw new Error(`put ${source} in quotes`);
       return v;
     });
-  } catch (err) { throw new Error(`${path} is not valid JSON: ${err.message}`); }
+  } catch (err) { throw new Error(`${path} is not valid JSON: ${err.message}`, { cause: err }); }
 }
 
 // control returns the input element of a field.
