@@ -2,7 +2,7 @@ package cli
 
 import (
 	"io"
-	"strings"
+	"slices"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
@@ -11,7 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/jsonfield"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
+	"github.com/rocketcycle/rocketcycle/internal/ops/bulkload"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
@@ -22,18 +22,18 @@ const assignments = " [FIELD=VALUE...]"
 // assignmentsHelp is added to the help of such a command.
 const assignmentsHelp = `
 Give each field as FIELD=VALUE, such as address.city=Oslo, or all of them with --values.
-Write a list or a map as JSON. An empty VALUE stands for null.`
+A VALUE is read like a cell in "instance load", and an empty one stands for null.
+Write a list or a map as JSON.`
 
-// editableModel returns the model of one of the application's own Concerns, or a usage error.
-func editableModel(app node.Application, concern string) (*admin.Model, error) {
-	if err := knownConcern(app, concern); err != nil {
-		return nil, err
+// editableConcern returns one of the application's own Concerns, or a usage error.
+func editableConcern(app node.Application, name string) (node.Concern, error) {
+	if err := knownConcern(app, name); err != nil {
+		return node.Concern{}, err
 	}
-	model, err := app.Types().Model(concern)
-	if err != nil {
-		return nil, usagef("%s", txn.AsError(err).Message)
+	if _, err := app.Types().Model(name); err != nil {
+		return node.Concern{}, usagef("%s", txn.AsError(err).Message)
 	}
-	return model, nil
+	return app.Concerns[slices.IndexFunc(app.Concerns, func(c node.Concern) bool { return c.Name == name })], nil
 }
 
 // assign sets the values of a request to create or update an instance, given arguments of the form FIELD=VALUE.
@@ -43,25 +43,12 @@ func assign(app node.Application, in proto.Message, args []string) error {
 	if request.Has(fields.ByName("values")) {
 		return usagef("give the fields either as arguments or with --values, not both")
 	}
-	model, err := editableModel(app, request.Get(fields.ByName("concern")).String())
+	concern, err := editableConcern(app, request.Get(fields.ByName("concern")).String())
 	if err != nil {
 		return err
 	}
-	var names, texts []string
-	for _, arg := range args {
-		name, text, ok := strings.Cut(arg, "=")
-		if !ok {
-			return usagef("%q is not FIELD=VALUE", arg)
-		}
-		names = append(names, name)
-		texts = append(texts, text)
-	}
-	columns, err := model.Columns(names)
-	if err != nil {
-		return usagef("%w", err)
-	}
 	_, isPatch := in.(*adminv1.UpdateInstanceRequest)
-	object, err := admin.Object(columns, texts, isPatch)
+	object, err := bulkload.Assignments(concern, args, isPatch)
 	if err != nil {
 		return usagef("%w", err)
 	}

@@ -59,8 +59,9 @@ func newLoad(app node.Application) *cobra.Command {
 
 FILE is a sequence or an array of JSON objects, or CSV with a header of field names such as
 "id,address.city", separated by commas, semicolons, tabs or bars. In CSV, an empty cell leaves
-its field unset, and a list or a map is written as JSON. Every row needs its key; a composite
-key can be given by its parts. Use - for standard input. The rows are held in memory.
+its field unset, and "" is an empty text, unless the header is in quotes too. A list or a map is
+written as JSON. Every row needs its key; a composite key can be given by its parts. Use - for
+standard input. The rows are held in memory.
 
 Nothing is created if a cell is malformed or ambiguous, or if a key is repeated or exists. The
 rows then go through the built-in create command, with the application's validation. Those that
@@ -123,16 +124,15 @@ func (c *loadCommand) run(args []string) error {
 
 // read returns the rows of a file, if all of them are valid.
 func (c *loadCommand) read(concern, name string) (*bulkload.File, error) {
-	if _, err := editableModel(c.app, concern); err != nil {
+	definition, err := editableConcern(c.app, concern)
+	if err != nil {
 		return nil, err
 	}
-	definition := c.app.Concerns[slices.IndexFunc(c.app.Concerns, func(k node.Concern) bool { return k.Name == concern })]
 	if definition.Mapping.InsertOnly {
 		return nil, usagef("the table of %s has no key, so a load could not be resumed without duplicates; insert its rows with SQL",
 			concern)
 	}
 	var data []byte
-	var err error
 	if name == "-" {
 		data, err = io.ReadAll(c.cmd.InOrStdin())
 	} else {

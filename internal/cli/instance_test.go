@@ -57,6 +57,7 @@ func TestEditRunsBuiltInCommandsAndAuditsNoValues(t *testing.T) {
 
 	s.instance(t, 2, "--version", "delete", "player", "p2")
 	s.instance(t, 2, `did you mean "username"`, "update", "player", "p2", "usernam=x", "--version", "2")
+	s.instance(t, 2, "could mean 25000", "create", "character", "id=c1", "player_id=p2", "currency.gold=25.000")
 	s.instance(t, 2, "the platform maintains", "delete", "player_username", "anna", "--version", "1")
 	s.want(t, 2, []string{"--reason"}, "instance", "delete", "player", "p2", "--version", "2")
 

@@ -6,10 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"regexp"
-	"slices"
-	"strconv"
 	"strings"
-	"time"
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/encoding/protojson"
@@ -75,33 +72,7 @@ func (m *Model) Decode(object []byte) (instance proto.Message, key string, err e
 	if err := txnlimit.CheckKey(key); err != nil {
 		return nil, "", err
 	}
-	if err := m.checkKeyColumns(key); err != nil {
-		return nil, "", fmt.Errorf("%q is not a key of %s: %w", key, m.Concern, err)
-	}
 	return instance, key, nil
-}
-
-// checkKeyColumns returns an error if a key has the wrong number of parts, or a malformed integer. The create command
-// would refuse it too, but only after a load has created other rows.
-func (m *Model) checkKeyColumns(key string) error {
-	for fd := range fieldsOf(m.message) {
-		options, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
-		columns := options.GetColumn()
-		if !options.GetKey() || len(columns) == 0 {
-			continue
-		}
-		parts, err := txn.SplitKey(key, len(columns))
-		if err != nil {
-			return err
-		}
-		for i, part := range parts {
-			isInteger := slices.Contains([]string{pgtype.Smallint, pgtype.Integer, pgtype.Bigint}, columns[i].GetType())
-			if n, err := strconv.ParseInt(part, 10, 64); isInteger && (err != nil || strconv.FormatInt(n, 10) != part) {
-				return fmt.Errorf("%q must be an integer without a plus sign or leading zeros", part)
-			}
-		}
-	}
-	return nil
 }
 
 // joinKey replaces the parts of a composite key in a JSON object with the key field.
@@ -160,111 +131,6 @@ func (m *Model) unmarshal(object []byte) (proto.Message, error) {
 		return nil, errors.New(jsonPosition.ReplaceAllString(err.Error(), ""))
 	}
 	return instance, jsonfield.CheckNumbers(object, m.message)
-}
-
-// Column is a field whose values are given as plain text, as in a CSV file or in an argument FIELD=VALUE.
-type Column struct {
-	// path has the JSON names from the instance down to the field.
-	path []string
-	// field is nil for a part of the key.
-	field protoreflect.FieldDescriptor
-}
-
-// Columns resolves names such as "currency.gold", or those of the parts of the key.
-func (m *Model) Columns(names []string) ([]Column, error) {
-	columns := make([]Column, len(names))
-	for i, name := range names {
-		var err error
-		columns[i], err = m.column(name)
-		if err != nil {
-			return nil, err
-		}
-		for j, earlier := range columns[:i] {
-			a, b := strings.Join(earlier.path, ".")+".", strings.Join(columns[i].path, ".")+"."
-			if strings.HasPrefix(a, b) || strings.HasPrefix(b, a) {
-				return nil, fmt.Errorf("%q and %q set the same field", names[j], name)
-			}
-		}
-	}
-	return columns, nil
-}
-
-func (m *Model) column(name string) (c Column, _ error) {
-	if m.isKeyPart(name) {
-		return Column{path: []string{name}}, nil
-	}
-	message := m.message
-	for part := range strings.SplitSeq(name, ".") {
-		if message == nil {
-			return c, fmt.Errorf("%q is not a field; set %s as a whole", name, strings.Join(c.path, "."))
-		}
-		c.field = jsonfield.Of(message, part)
-		if c.field == nil {
-			return c, errNoField(message, part)
-		}
-		c.path = append(c.path, c.field.TextName())
-		message = nestedMessage(c.field)
-	}
-	return c, nil
-}
-
-// Object returns the JSON object that has one text for each column. A list, a map or a message is given as JSON. An
-// empty text becomes null if isPatch is true, and is otherwise left out, so that it creates no message around its field.
-func Object(columns []Column, texts []string, isPatch bool) ([]byte, error) {
-	if len(texts) != len(columns) {
-		return nil, fmt.Errorf("there are %d values for %d columns", len(texts), len(columns))
-	}
-	object := map[string]any{}
-	for i, text := range texts {
-		c := columns[i]
-		if text == "" && !isPatch {
-			continue
-		}
-		if !utf8.ValidString(text) { // package json would replace the invalid bytes
-			return nil, fmt.Errorf("the value of %s is not valid UTF-8", strings.Join(c.path, "."))
-		}
-		if c.isMalformedTime(text) { // protojson would name neither the field nor the format
-			return nil, fmt.Errorf("%s: %q is not a time like 2030-01-02T15:04:05Z", strings.Join(c.path, "."), text)
-		}
-		at := object
-		for _, name := range c.path[:len(c.path)-1] {
-			inner, ok := at[name].(map[string]any)
-			if !ok {
-				inner = map[string]any{}
-				at[name] = inner
-			}
-			at = inner
-		}
-		at[c.path[len(c.path)-1]] = c.value(text)
-	}
-	return json.Marshal(object)
-}
-
-func (c Column) isMalformedTime(text string) bool {
-	if text == "" || c.field == nil || c.field.IsList() || c.field.Message() == nil {
-		return false
-	}
-	_, err := time.Parse(time.RFC3339Nano, text)
-	return err != nil && c.field.Message().FullName() == "google.protobuf.Timestamp"
-}
-
-// value returns the JSON value of a text. If the text does not suit the field, protojson reports that later.
-func (c Column) value(text string) any {
-	if text == "" {
-		return nil
-	}
-	if c.field == nil {
-		return text
-	}
-	switch input := inputOf(c.field); {
-	case input == inputBool:
-		if b, err := strconv.ParseBool(text); err == nil {
-			return b
-		}
-	case input == inputJSON && json.Valid([]byte(text)):
-		return json.RawMessage(text)
-	}
-	return text // protojson also accepts numbers in quotes
 }
 
 func errNoField(message protoreflect.MessageDescriptor, name string) error {

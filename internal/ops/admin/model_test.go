@@ -17,11 +17,6 @@ import (
 
 // memberFile declares a message with a composite key, and with sensitive fields in every kind of place.
 const memberFile = `name: "lab/member.proto" package: "lab" syntax: "proto3" dependency: "rkcy/v1/options.proto"
-dependency: "google/protobuf/timestamp.proto"
-message_type { name: "Ticket"
-	field { name: "id" number: 1 type: TYPE_STRING
-		options { [rkcy.v1.field] { key: true column { name: "queue" } column { name: "number" type: "bigint" } } } }
-	field { name: "closed_at" number: 2 type: TYPE_MESSAGE type_name: ".google.protobuf.Timestamp" } }
 message_type { name: "Card"
 	field { name: "label" number: 1 type: TYPE_STRING }
 	field { name: "number" number: 2 type: TYPE_STRING options { debug_redact: true } } }
@@ -39,12 +34,6 @@ message_type { name: "Member" oneof_decl { name: "login" }
 
 func memberModel(t *testing.T) *Model {
 	t.Helper()
-	return labModel(t, "Member")
-}
-
-// labModel returns the model of a message in memberFile.
-func labModel(t *testing.T, name protoreflect.Name) *Model {
-	t.Helper()
 	declared := &descriptorpb.FileDescriptorProto{}
 	if err := prototext.Unmarshal([]byte(memberFile), declared); err != nil {
 		t.Fatal(err)
@@ -53,7 +42,7 @@ func labModel(t *testing.T, name protoreflect.Name) *Model {
 	if err != nil {
 		t.Fatal(err)
 	}
-	message, concern := file.Messages().ByName(name), strings.ToLower(string(name))
+	message, concern := file.Messages().ByName("Member"), "member"
 	model, err := Types{Concerns: map[string]Messages{concern: {
 		Instance: func() proto.Message { return dynamicpb.NewMessage(message) },
 		KeyOf:    func(m proto.Message) string { return m.ProtoReflect().Get(message.Fields().ByName("id")).String() },
@@ -141,60 +130,6 @@ func TestDecodeJoinsAndChecksKeys(t *testing.T) {
 		instance, _, err := model.Decode([]byte(object))
 		if err != nil && err.Error() != want || err == nil && compact(t, instance) != want {
 			t.Errorf("%s: got %v, %v; want %s", object, instance, err, want)
-		}
-	}
-}
-
-func TestMalformedKeysAndTimesAreFoundBeforeALoad(t *testing.T) {
-	model := labModel(t, "Ticket")
-	columns, err := model.Columns([]string{"id", "closed_at"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for row, want := range map[string]string{
-		"007/7,2030-01-02T15:04:05.5+01:00": "",
-		"it/-7,":                            "",
-		"it/07,":                            `"07" must be an integer`,
-		"it/abc,":                           `"abc" must be an integer`,
-		"it,":                               "want 2 parts",
-		"it/7,2030-01-02 15:04":             `closed_at: "2030-01-02 15:04" is not a time like`,
-	} {
-		object, err := Object(columns, strings.Split(row, ","), false)
-		if err == nil {
-			_, _, err = model.Decode(object)
-		}
-		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: got %v, want %q", row, err, want)
-		}
-	}
-}
-
-func TestColumnsConvertTextByTheTypeOfTheirField(t *testing.T) {
-	model := memberModel(t)
-	columns, err := model.Columns([]string{"org", "user", "fullName", "points", "active", "card.label", "cards"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for want, texts := range map[string][]string{
-		`{"active":true,"card":{"label":"true"},"cards":[{"label":"b"}],"full_name":"[1]","id":"007/ann","points":"5"}`: {
-			"007", "ann", "[1]", "5", "TRUE", "true", `[{"label": "b"}]`,
-		},
-		`{"id":"acme/ann"}`: {"acme", "ann", "", "", "", "", ""},
-	} {
-		object, err := Object(columns, texts, false)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if instance, _, err := model.Decode(object); err != nil || compact(t, instance) != want {
-			t.Errorf("%q: got %v, %v; want %s", texts, instance, err, want)
-		}
-	}
-	if _, err := Object(columns[:1], []string{"Bj\xf8rn"}, false); err == nil {
-		t.Error("Latin-1 was accepted")
-	}
-	for _, names := range [][]string{{"card", "card.label"}, {"full_name", "fullName"}, {"cards.label"}, {"nam"}} {
-		if _, err := model.Columns(names); err == nil {
-			t.Errorf("the columns %q were accepted", names)
 		}
 	}
 }

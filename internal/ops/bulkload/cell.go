@@ -29,6 +29,16 @@ type cells struct {
 	// line is the line that is being read.
 	line  int
 	marks marks
+	// withoutFlags is true if the command has no flags that set Format, so that no error may suggest them.
+	withoutFlags bool
+}
+
+// orPass returns the end of an error's remedy that suggests a flag.
+func (s *cells) orPass(flag string) string {
+	if s.withoutFlags {
+		return ""
+	}
+	return ", or pass " + flag
 }
 
 var noValue protoreflect.Value
@@ -86,7 +96,7 @@ func (s *cells) messageParser(c *column, message protoreflect.MessageDescriptor)
 			return c.parseJSON(d, text, exact)
 		}
 	}
-	if message.ParentFile().Path() != "google/protobuf/wrappers.proto" {
+	if !isWrapper(message) {
 		return trimmed(c.parseJSON)
 	}
 	inner := message.Fields().ByName("value")
@@ -100,6 +110,10 @@ func (s *cells) messageParser(c *column, message protoreflect.MessageDescriptor)
 		wrapper.Message().Set(inner, value)
 		return wrapper, nil
 	}
+}
+
+func isWrapper(message protoreflect.MessageDescriptor) bool {
+	return message.ParentFile().Path() == "google/protobuf/wrappers.proto"
 }
 
 // stringParser returns the parser of a string field, whose SQL column can make it a number, a date or a document.
@@ -221,8 +235,14 @@ func enumParser(enum protoreflect.EnumDescriptor) parser {
 	}
 }
 
+// prefixedHex matches bytes as many tools write them. Most such texts are also valid base64.
+var prefixedHex = regexp.MustCompile(`^0[xX][[:xdigit:]]*$`)
+
 // parseBytes accepts base64, and PostgreSQL's hexadecimal format.
 func (c *column) parseBytes(d draft, text string, exact bool) (protoreflect.Value, error) {
+	if !exact && prefixedHex.MatchString(text) {
+		return noValue, errors.New(`that could be hexadecimal or base64; begin hexadecimal with \x instead of 0x, or give base64 in JSON`)
+	}
 	digits, isHex := strings.CutPrefix(text, `\x`)
 	if !isHex {
 		return c.parseJSONString(d, text, exact)

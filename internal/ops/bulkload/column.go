@@ -62,6 +62,8 @@ type column struct {
 	field protoreflect.FieldDescriptor
 	// part is the position of a part of the key, or -1.
 	part int
+	// isKey is true for the key field and for its parts.
+	isKey bool
 	// sqlType and form describe the field's SQL column. form is nil unless that restricts a string.
 	sqlType *rkcyv1.Column
 	form    pgtype.Form
@@ -122,7 +124,8 @@ func (r *reader) column(name string, byParts bool) (*column, error) {
 		c.form, _ = pgtype.FormOf(c.sqlType.GetType(), c.sqlType.GetLabels()) // a type without one needs no check
 	}
 	c.parse = r.cells.parserOf(c, c.field)
-	if c.field == r.key.field {
+	c.isKey = c.field == r.key.field && len(c.outer) == 0
+	if c.isKey {
 		c.parse = refusePadding(c.parse)
 	}
 	return c, nil

@@ -34,7 +34,7 @@ message_type { name: "Item"
 	field { name: "price" number: 4 type: TYPE_STRING options { [rkcy.v1.field] { column { type: "numeric(12,2)" } } } }
 	field { name: "born" number: 5 type: TYPE_STRING options { [rkcy.v1.field] { column { type: "date" } } } } }
 message_type { name: "Thing" oneof_decl { name: "size" } oneof_decl { name: "_rate" } oneof_decl { name: "_day" }
-	oneof_decl { name: "_opens" } oneof_decl { name: "_extra" } oneof_decl { name: "_state" }
+	oneof_decl { name: "_opens" } oneof_decl { name: "_extra" } oneof_decl { name: "_state" } oneof_decl { name: "_note" }
 	field { name: "id" number: 1 type: TYPE_STRING options { [rkcy.v1.field] { key: true } } }
 	field { name: "full_name" number: 2 type: TYPE_STRING }
 	field { name: "rank" number: 3 type: TYPE_INT32 }
@@ -58,7 +58,8 @@ message_type { name: "Thing" oneof_decl { name: "size" } oneof_decl { name: "_ra
 		options { [rkcy.v1.field] { column { type: "jsonb" } } } }
 	field { name: "state" number: 18 type: TYPE_STRING oneof_index: 5 proto3_optional: true
 		options { [rkcy.v1.field] { column { type: "public.state" labels: "in_stock" labels: "sold" labels: "B-" } } } }
-	field { name: "grade" number: 19 type: TYPE_ENUM type_name: ".lab.Grade" } }
+	field { name: "grade" number: 19 type: TYPE_ENUM type_name: ".lab.Grade" }
+	field { name: "note" number: 20 type: TYPE_STRING oneof_index: 6 proto3_optional: true } }
 message_type { name: "Ticket"
 	field { name: "id" number: 1 type: TYPE_STRING
 		options { [rkcy.v1.field] { key: true column { name: "queue" } column { name: "number" type: "bigint" } } } } }

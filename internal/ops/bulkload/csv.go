@@ -35,6 +35,9 @@ type header struct {
 	// width is the number of cells that all rows have, or 0 if they differ. It exceeds the header's if each ends with a
 	// delimiter. If only some did, a delimiter within a cell could have pushed an empty cell out.
 	width int
+	// quotesAll is true if the file has quotes even where it needs none. Otherwise, as in PostgreSQL's files, they tell
+	// an empty text from a missing one.
+	quotesAll bool
 }
 
 // newRecords returns a reader that accepts a quote within a cell, as in 24" monitor; see checkQuotes.
@@ -144,7 +147,7 @@ func (r *reader) readCSV(text []byte) error {
 	if err != nil {
 		return fmt.Errorf("line %d, the header: %w", h.line, err)
 	}
-	keyAt := slices.IndexFunc(columns, func(c *column) bool { return c != nil && c.field == r.key.field })
+	keyAt := slices.IndexFunc(columns, func(c *column) bool { return c != nil && c.isKey })
 	if keyAt < 0 {
 		return fmt.Errorf("line %d, the header: the key is missing; add the column %s", h.line, r.key.field.Name())
 	}
@@ -164,8 +167,12 @@ func (r *reader) readCSV(text []byte) error {
 		line, _ := records.FieldPos(0)
 		r.cells.line = h.line - 1 + line
 		raw := text[start:records.InputOffset()]
-		if first && !h.checkQuotes(string(raw), cells) {
-			return fmt.Errorf("line %d, the header: %w", h.line, errQuote)
+		if first {
+			quoted, err := h.checkQuotes(raw, cells)
+			if err != nil {
+				return fmt.Errorf("line %d, the header: %w", h.line, err)
+			}
+			h.quotesAll = slices.Contains(quoted, keyAt)
 		}
 		if first || filled(cells) == 0 {
 			continue
@@ -178,10 +185,7 @@ func (r *reader) readCSV(text []byte) error {
 				"or from JSON if this is a row", r.cells.line)
 		}
 		d := r.newDraft()
-		err = h.checkRecord(raw, cells, len(columns))
-		if err == nil {
-			err = h.readCells(d, columns, cells)
-		}
+		err = h.readRecord(d, columns, raw, cells)
 		if err == nil && isTotal(cells) && filled(h.split(text[records.InputOffset():])) == 0 {
 			err = errors.New("this looks like a row of totals; remove it, or move it up if it is an instance")
 		}
@@ -237,13 +241,23 @@ func isTotal(cells []string) bool {
 	return len(cells) > 1 && slices.Contains([]string{"Total", "TOTAL", "Totals", "Sum", "Grand Total", "Grand total"}, label)
 }
 
-// checkRecord returns an error if a record, whose text is raw, may not have been split as its author intended.
-func (h header) checkRecord(raw []byte, cells []string, columns int) error {
-	switch {
-	case !utf8.Valid(raw):
+// readRecord reads a record, whose text is raw, unless it may not have been split as its author intended.
+func (h header) readRecord(d draft, columns []*column, raw []byte, cells []string) error {
+	if !utf8.Valid(raw) {
 		return errEncoding
-	case bytes.IndexByte(raw, '"') >= 0 && !h.checkQuotes(string(raw), cells):
-		return errQuote
+	}
+	quoted, err := h.checkQuotes(raw, cells)
+	if err != nil {
+		return err
+	}
+	if err := h.checkWidth(cells, len(columns)); err != nil {
+		return err
+	}
+	return h.readCells(d, columns, cells, quoted)
+}
+
+func (h header) checkWidth(cells []string, columns int) error {
+	switch {
 	case len(cells) < columns:
 		return fmt.Errorf("the row has %d of the header's %d cells; add a %q for each empty one, or remove the line",
 			len(cells), columns, h.delimiter)
@@ -254,11 +268,14 @@ func (h header) checkRecord(raw []byte, cells []string, columns int) error {
 	return nil
 }
 
-// checkQuotes reports whether each cell that begins with a quote is properly quoted. With LazyQuotes, one that is not would
-// silently swallow the cells and rows after it.
-func (h header) checkQuotes(raw string, cells []string) bool {
-	raw = strings.TrimLeft(raw, "\n")
-	for _, cell := range cells {
+// checkQuotes returns the positions of the cells that begin with a quote, or an error if one is not properly quoted. With
+// LazyQuotes, that would silently swallow the cells and rows after it.
+func (h header) checkQuotes(record []byte, cells []string) (quoted []int, _ error) {
+	if bytes.IndexByte(record, '"') < 0 {
+		return nil, nil
+	}
+	raw := strings.TrimLeft(string(record), "\n")
+	for i, cell := range cells {
 		if h.padded && h.delimiter != '\t' {
 			raw = strings.TrimSpace(raw)
 			if !strings.HasPrefix(raw, `"`) {
@@ -267,27 +284,30 @@ func (h header) checkQuotes(raw string, cells []string) bool {
 		}
 		if strings.HasPrefix(raw, `"`) {
 			cell = `"` + strings.ReplaceAll(cell, `"`, `""`) + `"`
+			quoted = append(quoted, i)
 		}
 		rest, ok := strings.CutPrefix(raw, cell)
 		if !ok {
-			return false
+			return nil, errQuote
 		}
 		_, raw, _ = strings.Cut(rest, string(h.delimiter))
 	}
-	return true
+	return quoted, nil
 }
 
-func (h header) readCells(d draft, columns []*column, cells []string) error {
+func (h header) readCells(d draft, columns []*column, cells []string, quoted []int) error {
 	for i, c := range columns {
 		text := cells[i]
 		if h.padded {
 			text = strings.TrimSpace(text)
 		}
-		if text == "" || c == nil && isBlank(text) {
+		switch {
+		case c == nil && isBlank(text):
 			continue
-		}
-		if c == nil {
+		case c == nil:
 			return fmt.Errorf("column %d has the value %.60q, but no name; name it in the header, or remove it", i+1, text)
+		case text == "" && (h.quotesAll || !c.field.HasPresence() || !slices.Contains(quoted, i)):
+			continue
 		}
 		value, err := c.parse(d, text, false)
 		if err != nil {

@@ -7,5 +7,7 @@
 //  2. Load.Prepare sets aside the rows that exist, and those that have been deleted since an earlier load.
 //  3. Load.Run creates the others. The built-in create refuses a key that exists, so no row can be stored twice.
 //
+// Assignments reads the arguments of a single edit like cells, so that a value means the same in both places.
+//
 // The package must not depend on Kafka or PostgreSQL.
 package bulkload

@@ -68,14 +68,16 @@ type reader struct {
 	failures int
 }
 
+func newReader(c rkcyimpl.Concern, s cells) *reader {
+	message := c.New().ProtoReflect().Descriptor()
+	return &reader{concern: c, message: message, key: keyOf(message), cells: s, now: time.Now(), index: map[string]int{}}
+}
+
 // Read decodes a file of instances of a Concern. It is JSON if it begins with a brace or a bracket, and otherwise CSV.
 // Read calls bad for each row that is malformed or repeats a key, and then returns an error.
 func Read(c rkcyimpl.Concern, data []byte, format Format, bad func(line int, err error)) (*File, error) {
-	message := c.New().ProtoReflect().Descriptor()
-	r := &reader{
-		concern: c, message: message, key: keyOf(message), cells: cells{Format: format}, bad: bad, now: time.Now(),
-		index: map[string]int{},
-	}
+	r := newReader(c, cells{Format: format})
+	r.bad = bad
 	text := reload.Text(data)
 	if !bytes.Contains(text, []byte("\n")) { // Excel's "CSV (Macintosh)"
 		text = bytes.ReplaceAll(text, []byte("\r"), []byte("\n"))

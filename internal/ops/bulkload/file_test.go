@@ -166,6 +166,8 @@ func TestCellsAreReadByTheTypeOfTheirField(t *testing.T) {
 		{Format{}, "tags", `["\u0000"]`, "NUL"},
 		{Format{}, "Address.City", "Oslo", `"address":{"city":"Oslo"}`},
 		{Format{}, "blob", `\x6869`, `"blob":"aGk="`},
+		{Format{}, "blob", "0x6869", "could be hexadecimal or base64"},
+		{Format{}, "blob", "0xE=", `"blob":"0xE="`},
 		{Format{}, "extra", "{", "line 2: extra is"},
 	} {
 		var content strings.Builder
@@ -195,6 +197,9 @@ func TestRowsAreReadAsAWhole(t *testing.T) {
 		{"Thing", "id;weight\na;1.234\nb;0.5", `{"id":"a","weight":1.234}`},
 		{"Thing", `{"id": 41, "rate": 0.12345678901234567890, "day": null}`, `{"id":"41","rate":"0.12345678901234567890"}`},
 		{"Thing", `{"id": "a", "extra": {"n": 1}, "kind": 1}`, `{"extra":"{\"n\": 1}","id":"a","kind":"BOOK"}`},
+		{"Thing", "id,note,rate,address.city\na,\"\",\"\",\"\"\nb,,,", `{"id":"a","note":""}` + "\n" + `{"id":"b"}`},
+		{"Thing", `"id","note"` + "\n" + `"a",""`, `{"id":"a"}`},
+		{"Thing", `{"id": "a", "blob": "0x68"}`, `{"blob":"0x68","id":"a"}`},
 		{"Ticket", "Queue,Number\na/b,07", `{"id":"a%2Fb/7"}`},
 		{"Ticket", `{"queue": "it", "number": 7}`, `{"id":"it/7"}`},
 		{"Ticket", "queue,number\nit,", "line 2: the key lacks its part number"},

@@ -118,9 +118,13 @@ func parseNumber(text, declared string) (n number, _ error) {
 	return n, nil
 }
 
-func (n number) errUnclear() error {
-	return fmt.Errorf("that could mean %s%s%s or, with a decimal mark, %s; pass --decimal-mark %q for the first, or %q for the second",
-		n.sign, n.whole, n.fraction, strings.TrimSuffix(strings.TrimRight(n.String(), "0"), "."), otherMark(n.unclear), n.unclear)
+func (s *cells) errUnclear(n number) error {
+	remedy := fmt.Sprintf("pass --decimal-mark %q for the first, or %q for the second", otherMark(n.unclear), n.unclear)
+	if s.withoutFlags {
+		remedy = "write it in one of these ways"
+	}
+	return fmt.Errorf("that could mean %s%s%s or, with a decimal mark, %s; %s",
+		n.sign, n.whole, n.fraction, strings.TrimSuffix(strings.TrimRight(n.String(), "0"), "."), remedy)
 }
 
 // marks is what the numbers in a file reveal about its decimal mark.
@@ -160,7 +164,7 @@ func (s *cells) integer(text string) (string, error) {
 	case n.exponent != "":
 		return wholeNumber(n.String())
 	case n.unclear != "":
-		return "", n.errUnclear()
+		return "", s.errUnclear(n)
 	case strings.Trim(n.fraction, "0") != "":
 		return "", errors.New("the field holds whole numbers; remove the fraction")
 	}
@@ -184,9 +188,9 @@ func (s *cells) fractional(c *column, text string, fewDecimals bool) (string, er
 	case err != nil:
 		return "", err
 	case n.unclear == ",", n.unclear == "." && fewDecimals:
-		return "", n.errUnclear()
+		return "", s.errUnclear(n)
 	case n.unclear == "." && s.marks.doubt == nil:
-		s.marks.doubt, s.marks.doubtLine = c.blame(text, n.errUnclear()), s.line
+		s.marks.doubt, s.marks.doubtLine = c.blame(text, s.errUnclear(n)), s.line
 	}
 	s.marks.note(n)
 	return n.String(), nil

@@ -52,7 +52,7 @@ func (s *cells) date(text string) (time.Time, error) {
 	}
 	// A file's other dates may be unclear even if this one is not, so the order is never inferred.
 	if _, ordered := parseAny(slices.Concat(orderedDates["dmy"], orderedDates["mdy"]), text); ordered && s.DateOrder == "" {
-		return t, errors.New("the order of day and month is ambiguous; write the date as YYYY-MM-DD, or pass --date-order dmy or mdy")
+		return t, errors.New("the order of day and month is ambiguous; write the date as YYYY-MM-DD" + s.orPass("--date-order dmy or mdy"))
 	}
 	return t, errors.New("write a date that exists as YYYY-MM-DD, such as 2030-01-31")
 }
@@ -107,7 +107,7 @@ func (s *cells) instant(text string) (time.Time, error) {
 		return wall, err
 	}
 	if s.Zone == nil {
-		return wall, errors.New("the time zone is missing; write the time like 2030-01-02T15:04:05Z, or pass --time-zone")
+		return wall, errors.New("the time zone is missing; write the time like 2030-01-02T15:04:05Z" + s.orPass("--time-zone"))
 	}
 	// When the clocks change, a local time can occur twice, or never.
 	var found []time.Time
