@@ -9,6 +9,8 @@ import (
 	"os"
 	"strconv"
 	"strings"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 )
 
 // Config says how mail leaves the application. Set either Addr or Deliver. With neither, mail is printed in development,
@@ -76,12 +78,11 @@ func (c Config) password() (string, error) {
 	if c.PasswordFile == "" {
 		return "", errors.New("SMTP_USER is set, so SMTP_PASSWORD_FILE must name a file with its password")
 	}
-	content, err := os.ReadFile(c.PasswordFile)
+	content, err := reload.ReadText(c.PasswordFile)
 	if err != nil {
 		return "", fmt.Errorf("SMTP_PASSWORD_FILE: %w", err)
 	}
-	// Editors add a line break, and some a byte order mark.
-	password := strings.TrimSpace(strings.TrimPrefix(string(content), "\uFEFF"))
+	password := strings.TrimSpace(string(content)) // editors add a line break
 	if password == "" || strings.ContainsAny(password, "\r\n\x00") {
 		return "", fmt.Errorf("SMTP_PASSWORD_FILE: %s must contain only the password, on one line, in UTF-8", c.PasswordFile)
 	}

@@ -25,6 +25,13 @@ func fileWith(t *testing.T, content string) string {
 	return path
 }
 
+func TestPasswordFileMayBeInUTF16(t *testing.T) {
+	got, err := Config{PasswordFile: fileWith(t, "\xff\xfea\x00\xe9\x00\r\x00\n\x00")}.password()
+	if got != "aé" || err != nil {
+		t.Errorf("got %q, %v", got, err)
+	}
+}
+
 func TestSendGreetsWithTheSendersDomainAndLogsIn(t *testing.T) {
 	for _, mechanism := range []string{"PLAIN", "LOGIN"} {
 		server := smtptest.Start(t, smtptest.Config{User: "shop", Password: "open sesame", Mechanism: mechanism})
@@ -103,7 +110,7 @@ func TestOpenRefusesIncompleteSettings(t *testing.T) {
 		"must name a file":        {Addr: addr, From: from, User: "shop"},
 		"no such file":            {Addr: addr, From: from, User: "shop", PasswordFile: filepath.Join(t.TempDir(), "none")},
 		"must contain only":       {Addr: addr, From: from, User: "shop", PasswordFile: fileWith(t, "\n")},
-		"on one line, in UTF-8":   {Addr: addr, From: from, User: "shop", PasswordFile: fileWith(t, "\xff\xfea\x00b\x00")},
+		"on one line, in UTF-8":   {Addr: addr, From: from, User: "shop", PasswordFile: fileWith(t, "a\x00b\x00")},
 		"both Addr and Deliver a": {Addr: addr, From: from, Deliver: func(context.Context, Message) error { return nil }},
 	} {
 		if err := New(cfg).Open(Host{}); err == nil || !strings.Contains(err.Error(), want) {

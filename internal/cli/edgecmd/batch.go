@@ -135,13 +135,17 @@ func (b *batch) read(file string, stdin io.Reader) error {
 		defer func() { _ = f.Close() }()
 		in = f
 	}
+	data, err := io.ReadAll(in)
+	if err != nil {
+		return err
+	}
 	var failures []error
-	lines := bufio.NewScanner(in)
+	lines := bufio.NewScanner(bytes.NewReader(reload.Text(data)))
 	lines.Buffer(nil, maxLineBytes)
 	n := 0
 	for lines.Scan() {
 		n++
-		line := bytes.TrimSpace(reload.Text(lines.Bytes()))
+		line := bytes.TrimSpace(bytes.TrimPrefix(lines.Bytes(), []byte("\uFEFF"))) // each of several joined files may have one
 		if len(line) == 0 {
 			continue
 		}

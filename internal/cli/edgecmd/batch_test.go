@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"golang.org/x/text/encoding/unicode"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
@@ -77,6 +78,10 @@ func TestBatch(t *testing.T) {
 	if o.code != 0 || sent.Load() != 4 || method != rpgv1.RpgService_ReadPlayer_FullMethodName ||
 		!slices.Equal(s.header.Get("idempotency-key"), []string{"k2"}) {
 		t.Errorf("exit %d %s after %d calls; the last was %s with %v", o.code, o.err, sent.Load(), method, s.header)
+	}
+	wide, _ := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(readLine(3, "p") + "\r\n" + readLine(4, "q"))
+	if o = s.run(t, rpg(), "batch", "-f", fileOf(t, wide)); o.code != 0 || sent.Load() != 6 { // as PowerShell writes it
+		t.Errorf("exit %d %s after %d calls", o.code, o.err, sent.Load())
 	}
 }
 
