@@ -1,5 +1,5 @@
 import type { DescMessage, MessageShape } from "@bufbuild/protobuf";
-import type { EdgeClient, LiveListQuery } from "@rocketcycle/client";
+import { CommittedError, type EdgeClient, type LiveListQuery } from "@rocketcycle/client";
 import { drawCandles, drawDepth, type Level } from "./charts.js";
 import * as pb from "./gen/exchange/v1/exchange_pb.js";
 import { showMeters } from "./meters.js";
@@ -166,7 +166,9 @@ export function startTerminal(edge: EdgeClient, trader?: { user: string; staff: 
     const all = [{ asset: "USD", amount: 250_000_00n }, ...[...tabs.keys()].map((asset) => ({ asset, amount: 1000n }))];
     for (const funds of all) {
       await trader?.staff.service(pb.Exchange).deposit({ owner: user, funds }).catch((error) => {
-        throw funds === all[0] ? error : new Error("The dollars were deposited, but perhaps not every asset.");
+        if (!(error instanceof CommittedError)) { // otherwise only the response was lost, and the other assets must follow
+          throw funds === all[0] ? error : new Error("The dollars were deposited, but perhaps not every asset.");
+        }
       });
     }
     return "Deposited $250,000, and 1,000 of each asset.";
