@@ -1,9 +1,9 @@
 // Package engine is the state machine that runs transactions on the partitions of one worker.
 //
-// An Engine does no I/O, and nothing in it runs concurrently: its only goroutines are those of suspended functions (see
-// txnfunc.Coroutine). Its output depends only on its input, so the simulation in this package can replay any failure from
-// a seed. Package processor connects it to Kafka, and package memrunner runs it in memory for the unit tests of
-// applications.
+// An Engine does no I/O, and its output depends only on its input, so the simulation in this package can replay any
+// failure from a seed. A suspended function has a goroutine (see txnfunc.Coroutine), but runs only while the engine
+// waits for it, or after Discard. Package processor connects the engine to Kafka, and package memrunner runs it in
+// memory for the unit tests of applications.
 //
 // The engine knows calls, locks, timers, the cache, idempotency keys and cuts. It leaves two questions to others:
 //
@@ -49,16 +49,17 @@
 //
 // # Callbacks
 //
-// Config.Watchdog and Config.Observer are called around the code of the application, whose running time the engine
-// cannot measure. Only the Watchdog affects the output: its clock stops a function that runs for too long. Config.Paused,
-// Config.IdempotencyWindow and Config.Router look up settings. No callback may wait for I/O.
+// The engine cannot measure the running time of the application's code, so two callbacks have clocks, and their answers
+// count as input. Config.Watchdog stops a function that runs for too long, and Config.Budgets refuses or postpones the
+// work of a caller who is over budget. Config.Paused, Config.IdempotencyWindow and Config.Router look up settings, which
+// are input too. Config.Observer and Config.OnMiss are only notified. No callback may wait for I/O.
 //
 // # Structure
 //
 // The state of a partition is divided among parts, each of which persists itself in the state log:
 //
 //	cache        instances, unflushed changes and the view for direct reads
-//	locktable    locks, write intents, waiters and turns to restart
+//	locktable    locks, write intents, waiters, turns to restart and the reservations of parked runs
 //	timers       visits that wait for a time, an external call or an operator; the scheduled calls that are due soon
 //	idempotency  records of idempotency keys
 //	statelog     the state log itself
@@ -76,6 +77,9 @@
 //
 // The executor delegates to keyCoordinator for idempotency keys, loadWaiters for cache misses, crashTracker for
 // handlers that kill their process, and the drivers (follow.go, site.go). None of them refers to the executor.
+//
+// A function normally continues by being replayed. The executor keeps it in memory instead if it keeps missing the cache
+// (parked_run.go), or if it is a long saga that need not wait (kept_function.go).
 //
 // # Invariants
 //
