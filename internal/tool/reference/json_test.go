@@ -59,7 +59,7 @@ func JSON(program *cobra.Command, folders ...string) (string, error) {
 	}
 	commands := jsonCommands()
 	var b strings.Builder
-	b.WriteString("# JSON output\n\n" + generatedNote + "This page lists what each command prints with `--json`." + `
+	b.WriteString("# JSON output of commands\n\n" + generatedNote + "This page lists what each command prints with `--json`." + `
 
 * Later versions may add fields, so ignore unknown ones. Existing fields keep their names and meanings.
 * A command that finds problems or succeeds only in part prints its output and exits with a nonzero status. ` +
