@@ -127,13 +127,16 @@ func (q *query) merge() {
 		return
 	}
 	adopted := to.adoptReads(q)
+	if !adopted && q.kept != nil { // nothing would count this result until the other query runs, which may have to wait for a budget
+		q.forget()
+	}
 	q.memory.Release()
 	q.memory, q.owner = admission.Reservation{}, nil // or each watcher in turn would have to find room for q
 	for w := range q.watchers {
 		q.remove(w)
 		to.attach(w) // it keeps its result, which it may not have shown yet
-		if adopted {
-			w.result = to.result
+		if adopted { // it counts as served by the last run, and so gets that run's successors
+			w.result, w.joined = to.result, to.begun-1
 		}
 	}
 	if adopted {

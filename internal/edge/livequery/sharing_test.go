@@ -94,3 +94,47 @@ func TestRegroupingOfLargeAudienceEnds(t *testing.T) {
 		}
 	}
 }
+
+// memberQuery returns a current query of one member, whose run has read one instance. Hub.mu must be held.
+func memberQuery(h *Hub, name string, result *Result) (*query, *Watcher) {
+	key := queryKey{roles: "VIEWER"}
+	q := newQuery(h, key, txn.Step{Function: "board"}, func() {})
+	h.queries[key] = append(h.queries[key], q)
+	w := &Watcher{hub: h, origin: origin{caller: txn.Caller{Name: name, EndUser: true}}, wake: make(chan struct{}, 1)}
+	q.add(w)
+	q.begun++
+	q.deliver(result, q.begun)
+	q.watching = h.watches.add(q, &rkcyv1.ReadSet{Instances: []uint64{1}, Versions: []uint64{1}})
+	return q, w
+}
+
+func TestMergeLeavesNoLargeResultOutsideTheLimit(t *testing.T) {
+	for size, keeps := range map[int]bool{10: true, 1 << 20: false} {
+		h := New(Config{})
+		h.mu.Lock()
+		paused, _ := memberQuery(h, "ann", &Result{})
+		paused.invalidate()
+		q, w := memberQuery(h, "bob", &Result{Value: make([]byte, size)})
+		q.merge()
+		if w.query != paused || (w.result != nil) != keeps || h.stats.KeptBytes != 0 {
+			t.Errorf("a result of %d bytes: merged is %t, kept is %t, and %d bytes are counted",
+				size, w.query == paused, w.result != nil, h.stats.KeptBytes)
+		}
+		h.mu.Unlock()
+		h.Close()
+	}
+}
+
+func TestMergedWatcherGetsResultThatNeedsNoRun(t *testing.T) {
+	h := New(Config{})
+	defer h.Close()
+	h.mu.Lock()
+	to, _ := memberQuery(h, "ann", &Result{Version: 1})
+	q, w := memberQuery(h, "bob", &Result{Version: 1})
+	q.merge()
+	to.successor = &Result{Version: 2}
+	h.mu.Unlock()
+	if _, stale := to.due(); stale || w.result.Version != 2 {
+		t.Errorf("the watcher has version %d, want 2; stale is %t", w.result.Version, stale)
+	}
+}
