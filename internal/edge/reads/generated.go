@@ -13,7 +13,7 @@ import (
 )
 
 // ReadDirectly is a dispatch.DirectReader. Whether it serves a step depends only on the request, and it has one error for missing
-// and hidden instances, so nothing tells them apart. See docs/design/reads.md#generated-reads.
+// and hidden instances. See docs/design/reads.md#generated-reads.
 func (s *Service) ReadDirectly(ctx context.Context, step txn.Step) (_ txn.Result, served bool, _ error) {
 	rule := s.cfg.Rules.Concern(step.Concern)
 	if s.cfg.Types[step.Concern] == "" || txnlimit.CheckKey(step.Key) != nil || rule.CheckKey(step.Key) != nil {
@@ -50,15 +50,23 @@ func (s *Service) ReadDirectly(ctx context.Context, step txn.Step) (_ txn.Result
 // version. That one was current when the other was read in between.
 func (s *Service) readAsUser(ctx context.Context, rule *access.Rule, step txn.Step) (txn.Result, error) {
 	caller := access.CallerFrom(ctx)
-	// earlier and membership are from the previous round. memberKey is empty if there has been none.
-	var earlier, membership *rkcyv1.Instance
-	var memberKey string
+	var earlier, membership *rkcyv1.Instance // from the previous round, like memberKey
+	// If the key names the tenant, the membership comes first. Neither the time, the price nor an error of an outsider's read can then
+	// depend on the instance.
+	memberKey := membershipNamedBy(rule, step.Key, caller)
+	if memberKey != "" {
+		var err error
+		membership, err = s.cfg.Reader.One(ctx, rule.Members.Concern, memberKey)
+		if err != nil || !rule.Admits(rule.Members.RoleIn(membership)) {
+			return txn.Result{}, s.withhold(ctx, step.Concern, err)
+		}
+	}
 	for {
 		stored, err := s.cfg.Reader.One(ctx, step.Concern, step.Key)
 		if err != nil || stored.GetVersion() == 0 {
 			return txn.Result{}, err
 		}
-		if memberKey != "" && stored.GetVersion() == earlier.GetVersion() {
+		if stored.GetVersion() == earlier.GetVersion() {
 			return maskResult(ctx, rule, caller, stored)
 		}
 		var key string
@@ -79,6 +87,15 @@ func (s *Service) readAsUser(ctx context.Context, rule *access.Rule, step txn.St
 		}
 		earlier, membership, memberKey = stored, latest, key
 	}
+}
+
+// membershipNamedBy returns the key of the membership without which c cannot see the instance with the given key, or "" if that key
+// does not tell.
+func membershipNamedBy(rule *access.Rule, key string, c txn.Caller) string {
+	if rule.Members == nil || !rule.TenantIsInKey() || rule.HoldsMemberships() && rule.Members.User.In(key) == c.Name {
+		return ""
+	}
+	return rule.Members.Key(rule.TenantColumn.In(key), c.Name)
 }
 
 // memberOf returns the caller in ctx for the tenant of an instance, without a role, and the key of the membership that has its
