@@ -83,7 +83,14 @@ func (d *decoder) message(l *layout, base unsafe.Pointer, b []byte, depth int) b
 		return o.Unmarshal(b, reflect.NewAt(l.goType, base).Interface().(proto.Message)) == nil
 	}
 	for i := 0; i < len(b); {
+		// Most fields are plain integers. A loop without calls keeps its variables in registers.
 		f, n := l.short[b[i]], 1
+		if f != nil && f.integerBytes != 0 {
+			if i = l.integers(base, b, i); i == len(b) {
+				break
+			}
+			f = l.short[b[i]]
+		}
 		if f == nil {
 			f, n = d.tag(l, base, b[i:], depth)
 			if n < 0 {
@@ -123,6 +130,8 @@ func (d *decoder) message(l *layout, base unsafe.Pointer, b []byte, depth int) b
 			p = take(&d.numbers, f.later, p)
 		case shape == shapeOneof:
 			p = f.choose((*interfaceValue)(p))
+		case f.kind == protoreflect.StringKind:
+			p = appendText(f, (*[]string)(p), b[i:])
 		case f.nested == nil:
 			p = f.extend(p, 1, b[i:])
 		default:
@@ -142,7 +151,13 @@ func (d *decoder) message(l *layout, base unsafe.Pointer, b []byte, depth int) b
 			}
 			*(*string)(p) = d.text(data, f.moreText || depth < protowire.DefaultRecursionLimit)
 		case protoreflect.BytesKind:
-			value := append((*(*[]byte)(p))[:0], b[start:i]...)
+			value, data := *(*[]byte)(p), b[start:i]
+			if len(data) > cap(value) { // this is cheaper than letting append grow it
+				value = make([]byte, len(data))
+				copy(value, data)
+			} else {
+				value = append(value[:0], data...)
+			}
 			if value == nil && (f.shape != shapeDirect || l.mapEntry || f.fd.HasPresence()) { // nil would mean absent
 				value = []byte{}
 			}
@@ -151,15 +166,41 @@ func (d *decoder) message(l *layout, base unsafe.Pointer, b []byte, depth int) b
 			if !d.message(f.nested, f.nested.ensure((*unsafe.Pointer)(p)), b[start:i], depth-1) {
 				return false
 			}
-		case protoreflect.Int32Kind: // the most common numbers do without a call
-			*(*int32)(p) = int32(v)
-		case protoreflect.Int64Kind, protoreflect.Uint64Kind:
-			*(*uint64)(p) = v
 		default:
 			storeNumber(f.kind, p, v)
 		}
 	}
 	return true
+}
+
+// integers decodes the plain integers from b[i] on, and returns the offset of the first other field. It also stops at a
+// varint that is truncated or has ten bytes, which needs more checks.
+func (l *layout) integers(base unsafe.Pointer, b []byte, i int) int {
+	for uint(i) < uint(len(b)) {
+		f := l.short[b[i]]
+		if f == nil || f.integerBytes == 0 {
+			break
+		}
+		var v uint64
+		end := i + 1
+		for shift := uint(0); ; shift += 7 {
+			if uint(end) >= uint(len(b)) || shift >= 63 {
+				return i
+			}
+			c := b[end]
+			v, end = v|uint64(c&0x7f)<<shift, end+1
+			if c < 0x80 {
+				break
+			}
+		}
+		if p := unsafe.Add(base, f.offset); f.integerBytes == 4 {
+			*(*uint32)(p) = uint32(v)
+		} else {
+			*(*uint64)(p) = v
+		}
+		i = end
+	}
+	return i
 }
 
 // tag reads a tag, and returns its field and its length. For an unknown field or a packed list, it also decodes the
@@ -269,7 +310,7 @@ func take[T any](unused *[]T, expected int, field unsafe.Pointer) unsafe.Pointer
 // ensure returns the struct to which a field points, after allocating it if the field is nil.
 func (l *layout) ensure(field *unsafe.Pointer) unsafe.Pointer {
 	if *field == nil {
-		*field = reflect.New(l.goType).UnsafePointer()
+		*field = allocate(l.goType)
 	}
 	return *field
 }
@@ -277,16 +318,25 @@ func (l *layout) ensure(field *unsafe.Pointer) unsafe.Pointer {
 // choose makes f the member of a oneof that is set, and returns its value, which is the wrapper's only field.
 func (f *member) choose(oneof *interfaceValue) unsafe.Pointer {
 	if oneof.typ != f.choice || oneof.pointer == nil {
-		*oneof = interfaceValue{f.choice, reflect.New(f.goType).UnsafePointer()}
+		*oneof = interfaceValue{f.choice, allocate(f.goType)}
 	}
 	return oneof.pointer
 }
 
-// extend appends n > 0 zero values to a list, and returns the first. rest is the input that follows them.
+// appendText makes room for one more string in a list, and returns its place. rest is the input that follows it.
+func appendText(f *member, list *[]string, rest []byte) unsafe.Pointer {
+	n := len(*list)
+	if n == cap(*list) {
+		count, _ := f.count(rest)
+		*list = slices.Grow(*list, 1+count)
+	}
+	*list = (*list)[:n+1]
+	return unsafe.Pointer(&(*list)[n])
+}
+
+// extend appends n > 0 zero values to a list of anything but strings, and returns the first. rest is the input that follows them.
 func (f *member) extend(list unsafe.Pointer, n int, rest []byte) unsafe.Pointer {
 	switch {
-	case f.kind == protoreflect.StringKind:
-		return extend[string](f, list, n, rest)
 	case f.kind == protoreflect.BytesKind:
 		return extend[[]byte](f, list, n, rest)
 	case f.kind == protoreflect.MessageKind:
@@ -372,7 +422,7 @@ func (d *decoder) series(f *member, field unsafe.Pointer, data, rest []byte, dep
 	elements := unsafe.Slice((*unsafe.Pointer)(f.extend(field, 1+count, nil)), 1+count)
 	if len(data)+size <= len(elements)*maxSharedBytes/sharedMessages {
 		for group := range slices.Chunk(elements[:len(elements)/sharedMessages*sharedMessages], sharedMessages) {
-			array := reflect.New(f.goType).UnsafePointer()
+			array := allocate(f.goType)
 			for i := range group {
 				group[i] = unsafe.Add(array, uintptr(i)*f.nested.size)
 			}

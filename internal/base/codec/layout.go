@@ -43,6 +43,8 @@ type member struct {
 	tag  uint64
 	// fixed is set unless a value starts with a varint. moreText is set if the message may have another string after it.
 	fixed, moreText bool
+	// integerBytes is the size of a field that simply holds its varint, and otherwise 0.
+	integerBytes uint8
 	// later counts the optional fields of its shape, from this one to the end of the message.
 	later int
 	// nested is the layout of a message, or of a map's entries.
@@ -52,6 +54,11 @@ type member struct {
 	// choice is the interfaceValue.typ of a oneof that points to that struct.
 	choice unsafe.Pointer
 	fd     protoreflect.FieldDescriptor
+}
+
+var integerBytes = map[protoreflect.Kind]uint8{
+	protoreflect.Int32Kind: 4, protoreflect.Uint32Kind: 4, protoreflect.EnumKind: 4,
+	protoreflect.Int64Kind: 8, protoreflect.Uint64Kind: 8,
 }
 
 // shape is the way in which a struct holds the values of a field.
@@ -72,6 +79,16 @@ type interfaceValue struct{ typ, pointer unsafe.Pointer }
 
 // valueOf takes a tenth of the time that package reflect would.
 func valueOf(m proto.Message) interfaceValue { return *(*interfaceValue)(unsafe.Pointer(&m)) }
+
+// allocate is reflect.New(t).UnsafePointer() without the search for the pointer's type, which doubles the cost.
+func allocate(t reflect.Type) unsafe.Pointer {
+	return unsafeNew((*interfaceValue)(unsafe.Pointer(&t)).pointer)
+}
+
+// Go keeps this function available under this name and signature; see go.dev/issue/67401.
+//
+//go:linkname unsafeNew reflect.unsafe_New
+func unsafeNew(typ unsafe.Pointer) unsafe.Pointer
 
 // layouts holds the results of layoutOf.
 var layouts sync.Map // reflect.Type to *layout
@@ -173,6 +190,8 @@ func (b layoutBuilder) addMembers(l *layout, md protoreflect.MessageDescriptor, 
 		case shapeOptionalNumber:
 			numbers++
 			f.later = numbers
+		case shapeDirect:
+			f.integerBytes = integerBytes[f.kind]
 		default:
 		}
 		f.moreText = moreText || f.shape == shapeList

@@ -117,7 +117,9 @@ func (r *Report) message(t *table, b []byte, depth int) {
 		i += len(value)
 		switch f.kind {
 		case kindString:
-			r.text(f, value)
+			if !isPlain(value) {
+				r.text(f, value)
+			}
 		case kindMessage:
 			r.message(f.nested, value, depth-1)
 		case kindPacked:
@@ -221,10 +223,8 @@ func isPlain(s []byte) bool {
 	return seen&0x8080808080808080 == 0
 }
 
+// text checks a string that is not plain.
 func (r *Report) text(f *field, s []byte) {
-	if isPlain(s) {
-		return
-	}
 	if !utf8.Valid(s) {
 		r.flags |= irregular | mayLackJSON
 	}
