@@ -18,9 +18,6 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// maxReadAhead is the largest number of instances that All reads at once.
-const maxReadAhead = 128
-
 // indexRange implements concern.Range, whose methods are documented there.
 type indexRange[K any, M proto.Message, B any] struct {
 	tx     txn.Tx
@@ -311,7 +308,7 @@ func (r indexRange[K, M, B]) iterate(yield func(M) bool) error {
 			return nil
 		}
 		r.cursor, r.skip = &rkcyv1.IndexEntry{Order: found.GetOrders()[taken-1], Key: keys[taken-1]}, 0
-		if batch = min(2*batch, maxReadAhead); stale {
+		if batch = min(2*batch, indextree.MaxBatch); stale {
 			batch = 1
 		}
 	}

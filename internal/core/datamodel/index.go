@@ -250,7 +250,7 @@ func (s *Concern) scanList(call *modelapi.Call) (*rkcyv1.IndexKeys, error) {
 	if in.GetDescending() {
 		slices.Reverse(entries)
 	}
-	out.Keys, out.Orders = splitEntries(entries)
+	out.Keys, out.Orders = splitEntries(entries, in.GetLimit() <= indextree.MaxBatch)
 	ahead := min(out.GetCount()-n, readAheadEntries)
 	if n == 0 || ahead == 0 {
 		return out, err
@@ -268,19 +268,25 @@ func (s *Concern) scanList(call *modelapi.Call) (*rkcyv1.IndexKeys, error) {
 	return out, err
 }
 
-// splitEntries returns the keys and the sort keys of entries. The keys share one allocation.
-func splitEntries(entries []indextree.Entry) (keys []string, orders [][]byte) {
+// splitEntries returns the keys of entries, which share one allocation, and optionally their sort keys.
+func splitEntries(entries []indextree.Entry, withOrders bool) (keys []string, orders [][]byte) {
 	var size int
 	for _, e := range entries {
 		size += len(e.Key)
 	}
 	var all strings.Builder
 	all.Grow(size)
-	keys, orders = make([]string, len(entries)), make([][]byte, len(entries))
-	for i, e := range entries {
+	keys = make([]string, len(entries))
+	if withOrders {
+		orders = make([][]byte, len(entries))
+	}
+	for i := range entries {
 		from := all.Len()
-		all.Write(e.Key)
-		keys[i], orders[i] = all.String()[from:], e.Order
+		all.Write(entries[i].Key)
+		keys[i] = all.String()[from:]
+		if withOrders {
+			orders[i] = entries[i].Order
+		}
 	}
 	return keys, orders
 }

@@ -7,6 +7,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
+// MaxBatch is the largest limit of a scan that another one can continue. Only such a scan returns its sort keys. It must
+// not shrink, because older programs scan in batches of this size.
+const MaxBatch = 128
+
 // List is one list of an index.
 type List struct {
 	// Root is the result of RootKey.

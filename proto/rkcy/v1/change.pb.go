@@ -565,7 +565,7 @@ func (x *IndexScan) GetSkip() uint64 {
 type IndexKeys struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Keys  []string               `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
-	// The sort key for each key.
+	// The sort key for each key. Empty if the limit of the scan exceeds 128.
 	Orders [][]byte `protobuf:"bytes,2,rep,name=orders,proto3" json:"orders,omitempty"`
 	// Number of entries that a scan without a limit would return.
 	Count         uint64 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
