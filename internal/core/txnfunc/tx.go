@@ -357,6 +357,9 @@ func (t *tx) add(c *call, s *rkcyv1.Step, payload proto.Message) {
 // submit passes a new call to the host, and stops the run if the host does not accept it.
 func (t *tx) submit(s *rkcyv1.Step) {
 	err := t.callHost(s)
+	if err == nil {
+		return
+	}
 	for errors.Is(err, ErrSuspended) && t.wait() {
 		err = t.callHost(s)
 	}

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"strings"
 	"unicode/utf8"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 )
 
 // Limits of a transaction. They bound the size of the record that is forwarded from visit to visit.
@@ -44,6 +46,7 @@ func CheckKey(key string) error {
 		return errors.New("the key is empty")
 	case len(key) > MaxKeyBytes:
 		return fmt.Errorf("the key has %d bytes; at most %d are allowed", len(key), MaxKeyBytes)
+	case codec.IsPlainText(key): // it passes both of the slower checks
 	case !utf8.ValidString(key):
 		return errors.New("the key is not valid UTF-8")
 	case strings.IndexByte(key, 0) >= 0:
