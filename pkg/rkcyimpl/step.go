@@ -34,6 +34,11 @@ func NewStep[R proto.Message](
 	return s
 }
 
+var emptyPayload = &rkcyv1.Empty{}
+
+// EmptyPayload returns the payload of a command that has no input. All steps share it, so it must not be modified.
+func EmptyPayload() proto.Message { return emptyPayload }
+
 // AsCaller returns a Tx that makes every call with the rights of the caller; see txn.TypedStep.AsCaller.
 func AsCaller(tx txn.Tx) txn.Tx { return asCaller{tx} }
 

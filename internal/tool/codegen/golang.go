@@ -135,7 +135,7 @@ func (p *goPrinter) builtinStep(c *concernModel, command, key, payload string) s
 		access = "Access_ACCESS_READ"
 	}
 	if payload == "" {
-		payload = "&" + p.QualifiedGoIdent(rkcyPackage.Ident("Empty")) + "{}"
+		payload = p.QualifiedGoIdent(implPackage.Ident("EmptyPayload")) + "()"
 	}
 	step := p.newStep(c, key, p.QualifiedGoIdent(txnPackage.Ident("Command"+command)), access, payload, c.message)
 	if c.insertOnly {

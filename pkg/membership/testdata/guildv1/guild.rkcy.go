@@ -50,7 +50,7 @@ func RankCreate(in *Rank) txn.TypedStep[*Rank] {
 
 // RankRead returns a step that reads the Rank with the given id.
 func RankRead(id RankKey) txn.TypedStep[*Rank] {
-	return rkcyimpl.NewStep(RankConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Rank { return new(Rank) })
+	return rkcyimpl.NewStep(RankConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Rank { return new(Rank) })
 }
 
 // RankUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -71,7 +71,7 @@ func RankEnsure(in *Rank) txn.TypedStep[*Rank] {
 
 // RankDelete returns a step that deletes the Rank with the given id. Its result is the deleted instance.
 func RankDelete(id RankKey) txn.TypedStep[*Rank] {
-	return rkcyimpl.NewStep(RankConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Rank { return new(Rank) })
+	return rkcyimpl.NewStep(RankConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Rank { return new(Rank) })
 }
 
 // RankCalls calls the commands of Rank instances within a function.
@@ -150,7 +150,7 @@ var index_rank_of_player = column.NewIndex(new(Rank), 0)
 func (c RankCalls) OfPlayer(player string) concern.Range[RankKey, *Rank, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[RankKey, *Rank]{
 		Concern: RankConcern, Index: "rank_of_player", Read: func(key string) txn.TypedStep[*Rank] {
-			return rkcyimpl.NewStep(RankConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Rank { return new(Rank) })
+			return rkcyimpl.NewStep(RankConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Rank { return new(Rank) })
 		}, KeyOf: (*Rank).GetId, Sorter: index_rank_of_player, Parse: ParseRankKey,
 	}, index_rank_of_player.ValueOf(player))
 }
@@ -162,7 +162,7 @@ var index_rank_leaders2 = column.NewIndex(new(Rank), 1)
 func (c RankCalls) Leaders(guild string) concern.Range[RankKey, *Rank, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[RankKey, *Rank]{
 		Concern: RankConcern, Index: "rank_leaders2", Read: func(key string) txn.TypedStep[*Rank] {
-			return rkcyimpl.NewStep(RankConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Rank { return new(Rank) })
+			return rkcyimpl.NewStep(RankConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Rank { return new(Rank) })
 		}, KeyOf: (*Rank).GetId, Sorter: index_rank_leaders2, Parse: ParseRankKey,
 	}, index_rank_leaders2.ValueOf(guild))
 }
@@ -173,7 +173,7 @@ var index_rank_roster = column.NewIndex(new(Rank), 2)
 func (c RankCalls) Roster(guild string) concern.Range[RankKey, *Rank, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[RankKey, *Rank]{
 		Concern: RankConcern, Index: "rank_roster", Read: func(key string) txn.TypedStep[*Rank] {
-			return rkcyimpl.NewStep(RankConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Rank { return new(Rank) })
+			return rkcyimpl.NewStep(RankConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Rank { return new(Rank) })
 		}, KeyOf: (*Rank).GetId, Sorter: index_rank_roster, Parse: ParseRankKey,
 	}, index_rank_roster.ValueOf(guild))
 }
@@ -257,7 +257,7 @@ func SummonsCreate(in *Summons) txn.TypedStep[*Summons] {
 
 // SummonsRead returns a step that reads the Summons with the given id.
 func SummonsRead(id string) txn.TypedStep[*Summons] {
-	return rkcyimpl.NewStep(SummonsConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Summons { return new(Summons) })
+	return rkcyimpl.NewStep(SummonsConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Summons { return new(Summons) })
 }
 
 // SummonsUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -278,7 +278,7 @@ func SummonsEnsure(in *Summons) txn.TypedStep[*Summons] {
 
 // SummonsDelete returns a step that deletes the Summons with the given id. Its result is the deleted instance.
 func SummonsDelete(id string) txn.TypedStep[*Summons] {
-	return rkcyimpl.NewStep(SummonsConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Summons { return new(Summons) })
+	return rkcyimpl.NewStep(SummonsConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Summons { return new(Summons) })
 }
 
 // SummonsCalls calls the commands of Summons instances within a function.

@@ -28,7 +28,7 @@ func AccountCreate(in *Account) txn.TypedStep[*Account] {
 
 // AccountRead returns a step that reads the Account with the given id.
 func AccountRead(id string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Account { return new(Account) })
 }
 
 // AccountUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -49,7 +49,7 @@ func AccountEnsure(in *Account) txn.TypedStep[*Account] {
 
 // AccountDelete returns a step that deletes the Account with the given id. Its result is the deleted instance.
 func AccountDelete(id string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Account { return new(Account) })
 }
 
 // AccountCredit returns a step that runs Credit on the Account with the given id.
@@ -259,7 +259,7 @@ func MarketCreate(in *Market) txn.TypedStep[*Market] {
 
 // MarketRead returns a step that reads the Market with the given id.
 func MarketRead(id string) txn.TypedStep[*Market] {
-	return rkcyimpl.NewStep(MarketConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Market { return new(Market) })
+	return rkcyimpl.NewStep(MarketConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Market { return new(Market) })
 }
 
 // MarketUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -280,7 +280,7 @@ func MarketEnsure(in *Market) txn.TypedStep[*Market] {
 
 // MarketDelete returns a step that deletes the Market with the given id. Its result is the deleted instance.
 func MarketDelete(id string) txn.TypedStep[*Market] {
-	return rkcyimpl.NewStep(MarketConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Market { return new(Market) })
+	return rkcyimpl.NewStep(MarketConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Market { return new(Market) })
 }
 
 // MarketAdmit returns a step that runs Admit on the Market with the given id.
@@ -449,7 +449,7 @@ func OrderCreate(in *Order) txn.TypedStep[*Order] {
 
 // OrderRead returns a step that reads the Order with the given id.
 func OrderRead(id string) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Order { return new(Order) })
 }
 
 // OrderUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -470,7 +470,7 @@ func OrderEnsure(in *Order) txn.TypedStep[*Order] {
 
 // OrderDelete returns a step that deletes the Order with the given id. Its result is the deleted instance.
 func OrderDelete(id string) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Order { return new(Order) })
 }
 
 // OrderCalls calls the commands of Order instances within a function.
@@ -642,7 +642,7 @@ func TradeCreate(in *Trade) txn.TypedStep[*Trade] {
 
 // TradeRead returns a step that reads the Trade with the given id.
 func TradeRead(id string) txn.TypedStep[*Trade] {
-	return rkcyimpl.NewStep(TradeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Trade { return new(Trade) })
+	return rkcyimpl.NewStep(TradeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Trade { return new(Trade) })
 }
 
 // TradeUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -663,7 +663,7 @@ func TradeEnsure(in *Trade) txn.TypedStep[*Trade] {
 
 // TradeDelete returns a step that deletes the Trade with the given id. Its result is the deleted instance.
 func TradeDelete(id string) txn.TypedStep[*Trade] {
-	return rkcyimpl.NewStep(TradeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Trade { return new(Trade) })
+	return rkcyimpl.NewStep(TradeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Trade { return new(Trade) })
 }
 
 // TradeCalls calls the commands of Trade instances within a function.
@@ -812,7 +812,7 @@ func WithdrawalCreate(in *Withdrawal) txn.TypedStep[*Withdrawal] {
 
 // WithdrawalRead returns a step that reads the Withdrawal with the given id.
 func WithdrawalRead(id string) txn.TypedStep[*Withdrawal] {
-	return rkcyimpl.NewStep(WithdrawalConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Withdrawal { return new(Withdrawal) })
+	return rkcyimpl.NewStep(WithdrawalConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Withdrawal { return new(Withdrawal) })
 }
 
 // WithdrawalUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -833,7 +833,7 @@ func WithdrawalEnsure(in *Withdrawal) txn.TypedStep[*Withdrawal] {
 
 // WithdrawalDelete returns a step that deletes the Withdrawal with the given id. Its result is the deleted instance.
 func WithdrawalDelete(id string) txn.TypedStep[*Withdrawal] {
-	return rkcyimpl.NewStep(WithdrawalConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Withdrawal { return new(Withdrawal) })
+	return rkcyimpl.NewStep(WithdrawalConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Withdrawal { return new(Withdrawal) })
 }
 
 // WithdrawalPay returns a step that runs Pay on the Withdrawal with the given id.

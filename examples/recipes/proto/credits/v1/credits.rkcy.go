@@ -26,7 +26,7 @@ func AccountCreate(in *Account) txn.TypedStep[*Account] {
 
 // AccountRead returns a step that reads the Account with the given id.
 func AccountRead(id string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Account { return new(Account) })
 }
 
 // AccountUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -47,7 +47,7 @@ func AccountEnsure(in *Account) txn.TypedStep[*Account] {
 
 // AccountDelete returns a step that deletes the Account with the given id. Its result is the deleted instance.
 func AccountDelete(id string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Account { return new(Account) })
 }
 
 // AccountAdd returns a step that runs Add on the Account with the given id.
@@ -234,7 +234,7 @@ func PaymentEventCreate(in *PaymentEvent) txn.TypedStep[*PaymentEvent] {
 
 // PaymentEventRead returns a step that reads the PaymentEvent with the given id.
 func PaymentEventRead(id string) txn.TypedStep[*PaymentEvent] {
-	return rkcyimpl.NewStep(PaymentEventConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *PaymentEvent { return new(PaymentEvent) })
+	return rkcyimpl.NewStep(PaymentEventConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *PaymentEvent { return new(PaymentEvent) })
 }
 
 // PaymentEventUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -255,7 +255,7 @@ func PaymentEventEnsure(in *PaymentEvent) txn.TypedStep[*PaymentEvent] {
 
 // PaymentEventDelete returns a step that deletes the PaymentEvent with the given id. Its result is the deleted instance.
 func PaymentEventDelete(id string) txn.TypedStep[*PaymentEvent] {
-	return rkcyimpl.NewStep(PaymentEventConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *PaymentEvent { return new(PaymentEvent) })
+	return rkcyimpl.NewStep(PaymentEventConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *PaymentEvent { return new(PaymentEvent) })
 }
 
 // PaymentEventCalls calls the commands of PaymentEvent instances within a function.
@@ -401,7 +401,7 @@ func StatementCreate(in *Statement) txn.TypedStep[*Statement] {
 
 // StatementRead returns a step that reads the Statement with the given id.
 func StatementRead(id string) txn.TypedStep[*Statement] {
-	return rkcyimpl.NewStep(StatementConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Statement { return new(Statement) })
+	return rkcyimpl.NewStep(StatementConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Statement { return new(Statement) })
 }
 
 // StatementUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -422,7 +422,7 @@ func StatementEnsure(in *Statement) txn.TypedStep[*Statement] {
 
 // StatementDelete returns a step that deletes the Statement with the given id. Its result is the deleted instance.
 func StatementDelete(id string) txn.TypedStep[*Statement] {
-	return rkcyimpl.NewStep(StatementConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Statement { return new(Statement) })
+	return rkcyimpl.NewStep(StatementConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Statement { return new(Statement) })
 }
 
 // StatementCalls calls the commands of Statement instances within a function.

@@ -27,7 +27,7 @@ func SessionCreate(in *Session) txn.TypedStep[*Session] {
 
 // SessionRead returns a step that reads the Session with the given id.
 func SessionRead(id string) txn.TypedStep[*Session] {
-	return rkcyimpl.NewStep(SessionConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Session { return new(Session) })
+	return rkcyimpl.NewStep(SessionConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Session { return new(Session) })
 }
 
 // SessionUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -48,7 +48,7 @@ func SessionEnsure(in *Session) txn.TypedStep[*Session] {
 
 // SessionDelete returns a step that deletes the Session with the given id. Its result is the deleted instance.
 func SessionDelete(id string) txn.TypedStep[*Session] {
-	return rkcyimpl.NewStep(SessionConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Session { return new(Session) })
+	return rkcyimpl.NewStep(SessionConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Session { return new(Session) })
 }
 
 // SessionCalls calls the commands of Session instances within a function.
@@ -182,7 +182,7 @@ func InboxCreate(in *Inbox) txn.TypedStep[*Inbox] {
 
 // InboxRead returns a step that reads the Inbox with the given id.
 func InboxRead(id string) txn.TypedStep[*Inbox] {
-	return rkcyimpl.NewStep(InboxConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Inbox { return new(Inbox) })
+	return rkcyimpl.NewStep(InboxConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Inbox { return new(Inbox) })
 }
 
 // InboxUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -203,7 +203,7 @@ func InboxEnsure(in *Inbox) txn.TypedStep[*Inbox] {
 
 // InboxDelete returns a step that deletes the Inbox with the given id. Its result is the deleted instance.
 func InboxDelete(id string) txn.TypedStep[*Inbox] {
-	return rkcyimpl.NewStep(InboxConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Inbox { return new(Inbox) })
+	return rkcyimpl.NewStep(InboxConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Inbox { return new(Inbox) })
 }
 
 // InboxCalls calls the commands of Inbox instances within a function.

@@ -25,7 +25,7 @@ func OrgCreate(in *Org) txn.TypedStep[*Org] {
 
 // OrgRead returns a step that reads the Org with the given id.
 func OrgRead(id string) txn.TypedStep[*Org] {
-	return rkcyimpl.NewStep(OrgConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Org { return new(Org) })
+	return rkcyimpl.NewStep(OrgConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Org { return new(Org) })
 }
 
 // OrgUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -46,7 +46,7 @@ func OrgEnsure(in *Org) txn.TypedStep[*Org] {
 
 // OrgDelete returns a step that deletes the Org with the given id. Its result is the deleted instance.
 func OrgDelete(id string) txn.TypedStep[*Org] {
-	return rkcyimpl.NewStep(OrgConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Org { return new(Org) })
+	return rkcyimpl.NewStep(OrgConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Org { return new(Org) })
 }
 
 // OrgCalls calls the commands of Org instances within a function.
@@ -208,7 +208,7 @@ func MemberCreate(in *Member) txn.TypedStep[*Member] {
 
 // MemberRead returns a step that reads the Member with the given id.
 func MemberRead(id MemberKey) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Member { return new(Member) })
+	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
 }
 
 // MemberUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -229,7 +229,7 @@ func MemberEnsure(in *Member) txn.TypedStep[*Member] {
 
 // MemberDelete returns a step that deletes the Member with the given id. Its result is the deleted instance.
 func MemberDelete(id MemberKey) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Member { return new(Member) })
+	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
 }
 
 // MemberCalls calls the commands of Member instances within a function.
@@ -308,7 +308,7 @@ var index_member_of_org = column.NewIndex(new(Member), 0)
 func (c MemberCalls) OfOrg(org string) concern.Range[MemberKey, *Member, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[MemberKey, *Member]{
 		Concern: MemberConcern, Index: "member_of_org", Read: func(key string) txn.TypedStep[*Member] {
-			return rkcyimpl.NewStep(MemberConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Member { return new(Member) })
+			return rkcyimpl.NewStep(MemberConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
 		}, KeyOf: (*Member).GetId, Sorter: index_member_of_org, Parse: ParseMemberKey,
 	}, index_member_of_org.ValueOf(org))
 }
@@ -320,7 +320,7 @@ var index_member_admins = column.NewIndex(new(Member), 1)
 func (c MemberCalls) Admins(org string) concern.Range[MemberKey, *Member, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[MemberKey, *Member]{
 		Concern: MemberConcern, Index: "member_admins", Read: func(key string) txn.TypedStep[*Member] {
-			return rkcyimpl.NewStep(MemberConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Member { return new(Member) })
+			return rkcyimpl.NewStep(MemberConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
 		}, KeyOf: (*Member).GetId, Sorter: index_member_admins, Parse: ParseMemberKey,
 	}, index_member_admins.ValueOf(org))
 }
@@ -406,7 +406,7 @@ func InvitationCreate(in *Invitation) txn.TypedStep[*Invitation] {
 
 // InvitationRead returns a step that reads the Invitation with the given code_hash.
 func InvitationRead(id string) txn.TypedStep[*Invitation] {
-	return rkcyimpl.NewStep(InvitationConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Invitation { return new(Invitation) })
+	return rkcyimpl.NewStep(InvitationConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Invitation { return new(Invitation) })
 }
 
 // InvitationUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -427,7 +427,7 @@ func InvitationEnsure(in *Invitation) txn.TypedStep[*Invitation] {
 
 // InvitationDelete returns a step that deletes the Invitation with the given code_hash. Its result is the deleted instance.
 func InvitationDelete(id string) txn.TypedStep[*Invitation] {
-	return rkcyimpl.NewStep(InvitationConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Invitation { return new(Invitation) })
+	return rkcyimpl.NewStep(InvitationConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Invitation { return new(Invitation) })
 }
 
 // InvitationCalls calls the commands of Invitation instances within a function.

@@ -183,7 +183,7 @@ func (*rpgServiceEdge) stepDeletePlayer(in *DeletePlayerRequest) (none txn.Typed
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(PlayerConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Player { return new(Player) }).AsCaller(), nil
+	return rkcyimpl.NewStep(PlayerConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Player { return new(Player) }).AsCaller(), nil
 }
 
 func (s *rpgServiceEdge) CreateCharacter(ctx context.Context, in *CreateCharacterRequest) (*Character, error) {
@@ -202,7 +202,7 @@ func (*rpgServiceEdge) stepReadCharacter(in *ReadCharacterRequest) (none txn.Typ
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(CharacterConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Character { return new(Character) }).AsCaller(), nil
+	return rkcyimpl.NewStep(CharacterConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Character { return new(Character) }).AsCaller(), nil
 }
 
 func (s *rpgServiceEdge) UpdateCharacter(ctx context.Context, in *UpdateCharacterRequest) (*Character, error) {
@@ -221,7 +221,7 @@ func (*rpgServiceEdge) stepDeleteCharacter(in *DeleteCharacterRequest) (none txn
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(CharacterConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Character { return new(Character) }).AsCaller(), nil
+	return rkcyimpl.NewStep(CharacterConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Character { return new(Character) }).AsCaller(), nil
 }
 
 func (s *rpgServiceEdge) FundCharacter(ctx context.Context, in *FundCharacterRequest) (*Character, error) {
@@ -283,7 +283,7 @@ func (*rpgServiceEdge) stepCancelOffer(in *CancelOfferRequest) (none txn.TypedSt
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(OfferConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Offer { return new(Offer) }).AsCaller(), nil
+	return rkcyimpl.NewStep(OfferConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Offer { return new(Offer) }).AsCaller(), nil
 }
 
 // RkcyMethods implements rkcyimpl.Service.

@@ -25,7 +25,7 @@ func PlayerCreate(in *Player) txn.TypedStep[*Player] {
 
 // PlayerRead returns a step that reads the Player with the given id.
 func PlayerRead(id string) txn.TypedStep[*Player] {
-	return rkcyimpl.NewStep(PlayerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Player { return new(Player) })
+	return rkcyimpl.NewStep(PlayerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Player { return new(Player) })
 }
 
 // PlayerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -46,7 +46,7 @@ func PlayerEnsure(in *Player) txn.TypedStep[*Player] {
 
 // PlayerDelete returns a step that deletes the Player with the given id. Its result is the deleted instance.
 func PlayerDelete(id string) txn.TypedStep[*Player] {
-	return rkcyimpl.NewStep(PlayerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Player { return new(Player) })
+	return rkcyimpl.NewStep(PlayerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Player { return new(Player) })
 }
 
 // PlayerReadCapacity returns a step that runs ReadCapacity on the Player with the given id.
@@ -291,7 +291,7 @@ func CharacterCreate(in *Character) txn.TypedStep[*Character] {
 
 // CharacterRead returns a step that reads the Character with the given id.
 func CharacterRead(id string) txn.TypedStep[*Character] {
-	return rkcyimpl.NewStep(CharacterConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Character { return new(Character) })
+	return rkcyimpl.NewStep(CharacterConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Character { return new(Character) })
 }
 
 // CharacterUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -312,7 +312,7 @@ func CharacterEnsure(in *Character) txn.TypedStep[*Character] {
 
 // CharacterDelete returns a step that deletes the Character with the given id. Its result is the deleted instance.
 func CharacterDelete(id string) txn.TypedStep[*Character] {
-	return rkcyimpl.NewStep(CharacterConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Character { return new(Character) })
+	return rkcyimpl.NewStep(CharacterConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Character { return new(Character) })
 }
 
 // CharacterFund returns a step that runs Fund on the Character with the given id.
@@ -554,7 +554,7 @@ func OfferCreate(in *Offer) txn.TypedStep[*Offer] {
 
 // OfferRead returns a step that reads the Offer with the given id.
 func OfferRead(id string) txn.TypedStep[*Offer] {
-	return rkcyimpl.NewStep(OfferConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Offer { return new(Offer) })
+	return rkcyimpl.NewStep(OfferConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Offer { return new(Offer) })
 }
 
 // OfferUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -575,7 +575,7 @@ func OfferEnsure(in *Offer) txn.TypedStep[*Offer] {
 
 // OfferDelete returns a step that deletes the Offer with the given id. Its result is the deleted instance.
 func OfferDelete(id string) txn.TypedStep[*Offer] {
-	return rkcyimpl.NewStep(OfferConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Offer { return new(Offer) })
+	return rkcyimpl.NewStep(OfferConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Offer { return new(Offer) })
 }
 
 // OfferCalls calls the commands of Offer instances within a function.

@@ -24,7 +24,7 @@ func ProductCreate(in *Product) txn.TypedStep[*Product] {
 
 // ProductRead returns a step that reads the Product with the given id.
 func ProductRead(id string) txn.TypedStep[*Product] {
-	return rkcyimpl.NewStep(ProductConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Product { return new(Product) })
+	return rkcyimpl.NewStep(ProductConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Product { return new(Product) })
 }
 
 // ProductUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -45,7 +45,7 @@ func ProductEnsure(in *Product) txn.TypedStep[*Product] {
 
 // ProductDelete returns a step that deletes the Product with the given id. Its result is the deleted instance.
 func ProductDelete(id string) txn.TypedStep[*Product] {
-	return rkcyimpl.NewStep(ProductConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Product { return new(Product) })
+	return rkcyimpl.NewStep(ProductConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Product { return new(Product) })
 }
 
 // ProductReserve returns a step that runs Reserve on the Product with the given id.
@@ -243,7 +243,7 @@ func CartCreate(in *Cart) txn.TypedStep[*Cart] {
 
 // CartRead returns a step that reads the Cart with the given id.
 func CartRead(id string) txn.TypedStep[*Cart] {
-	return rkcyimpl.NewStep(CartConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Cart { return new(Cart) })
+	return rkcyimpl.NewStep(CartConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Cart { return new(Cart) })
 }
 
 // CartUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -264,7 +264,7 @@ func CartEnsure(in *Cart) txn.TypedStep[*Cart] {
 
 // CartDelete returns a step that deletes the Cart with the given id. Its result is the deleted instance.
 func CartDelete(id string) txn.TypedStep[*Cart] {
-	return rkcyimpl.NewStep(CartConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Cart { return new(Cart) })
+	return rkcyimpl.NewStep(CartConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Cart { return new(Cart) })
 }
 
 // CartPut returns a step that runs Put on the Cart with the given id.
@@ -437,7 +437,7 @@ func OrderCreate(in *Order) txn.TypedStep[*Order] {
 
 // OrderRead returns a step that reads the Order with the given id.
 func OrderRead(id string) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Order { return new(Order) })
 }
 
 // OrderUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -458,7 +458,7 @@ func OrderEnsure(in *Order) txn.TypedStep[*Order] {
 
 // OrderDelete returns a step that deletes the Order with the given id. Its result is the deleted instance.
 func OrderDelete(id string) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Order { return new(Order) })
 }
 
 // OrderPay returns a step that runs Pay on the Order with the given id.
@@ -722,7 +722,7 @@ func ReportCreate(in *Report) txn.TypedStep[*Report] {
 
 // ReportRead returns a step that reads the Report with the given id.
 func ReportRead(id string) txn.TypedStep[*Report] {
-	return rkcyimpl.NewStep(ReportConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Report { return new(Report) })
+	return rkcyimpl.NewStep(ReportConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Report { return new(Report) })
 }
 
 // ReportUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -743,7 +743,7 @@ func ReportEnsure(in *Report) txn.TypedStep[*Report] {
 
 // ReportDelete returns a step that deletes the Report with the given id. Its result is the deleted instance.
 func ReportDelete(id string) txn.TypedStep[*Report] {
-	return rkcyimpl.NewStep(ReportConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Report { return new(Report) })
+	return rkcyimpl.NewStep(ReportConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Report { return new(Report) })
 }
 
 // ReportCalls calls the commands of Report instances within a function.

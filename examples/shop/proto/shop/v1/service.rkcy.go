@@ -136,7 +136,7 @@ func (*shopServiceEdge) stepReadOrder(in *ReadOrderRequest) (none txn.TypedStep[
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Order { return new(Order) }).AsCaller(), nil
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Order { return new(Order) }).AsCaller(), nil
 }
 
 func (s *shopServiceEdge) MakeReport(ctx context.Context, in *MakeReportRequest) (*Report, error) {

@@ -27,7 +27,7 @@ func ShowCreate(in *Show) txn.TypedStep[*Show] {
 
 // ShowRead returns a step that reads the Show with the given id.
 func ShowRead(id string) txn.TypedStep[*Show] {
-	return rkcyimpl.NewStep(ShowConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Show { return new(Show) })
+	return rkcyimpl.NewStep(ShowConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Show { return new(Show) })
 }
 
 // ShowUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -48,7 +48,7 @@ func ShowEnsure(in *Show) txn.TypedStep[*Show] {
 
 // ShowDelete returns a step that deletes the Show with the given id. Its result is the deleted instance.
 func ShowDelete(id string) txn.TypedStep[*Show] {
-	return rkcyimpl.NewStep(ShowConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Show { return new(Show) })
+	return rkcyimpl.NewStep(ShowConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Show { return new(Show) })
 }
 
 // ShowCalls calls the commands of Show instances within a function.
@@ -199,7 +199,7 @@ func SeatCreate(in *Seat) txn.TypedStep[*Seat] {
 
 // SeatRead returns a step that reads the Seat with the given id.
 func SeatRead(id string) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Seat { return new(Seat) })
 }
 
 // SeatUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -220,7 +220,7 @@ func SeatEnsure(in *Seat) txn.TypedStep[*Seat] {
 
 // SeatDelete returns a step that deletes the Seat with the given id. Its result is the deleted instance.
 func SeatDelete(id string) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Seat { return new(Seat) })
 }
 
 // SeatHold returns a step that runs Hold on the Seat with the given id.
@@ -644,7 +644,7 @@ func (*ticketsServiceEdge) stepReadSeat(in *SeatRequest) (none txn.TypedStep[*Se
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Seat { return new(Seat) }).AsCaller(), nil
+	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Seat { return new(Seat) }).AsCaller(), nil
 }
 
 func (s *ticketsServiceEdge) Reserve(ctx context.Context, in *ReserveRequest) (*Reservation, error) {

@@ -65,7 +65,7 @@ func WarehouseCreate(in *Warehouse) txn.TypedStep[*Warehouse] {
 
 // WarehouseRead returns a step that reads the Warehouse with the given w_id.
 func WarehouseRead(id WarehouseKey) txn.TypedStep[*Warehouse] {
-	return rkcyimpl.NewStep(WarehouseConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Warehouse { return new(Warehouse) })
+	return rkcyimpl.NewStep(WarehouseConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Warehouse { return new(Warehouse) })
 }
 
 // WarehouseUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -86,7 +86,7 @@ func WarehouseEnsure(in *Warehouse) txn.TypedStep[*Warehouse] {
 
 // WarehouseDelete returns a step that deletes the Warehouse with the given w_id. Its result is the deleted instance.
 func WarehouseDelete(id WarehouseKey) txn.TypedStep[*Warehouse] {
-	return rkcyimpl.NewStep(WarehouseConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Warehouse { return new(Warehouse) })
+	return rkcyimpl.NewStep(WarehouseConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Warehouse { return new(Warehouse) })
 }
 
 // WarehouseCollect returns a step that runs Collect on the Warehouse with the given w_id.
@@ -314,7 +314,7 @@ func DistrictCreate(in *District) txn.TypedStep[*District] {
 
 // DistrictRead returns a step that reads the District with the given id.
 func DistrictRead(id DistrictKey) txn.TypedStep[*District] {
-	return rkcyimpl.NewStep(DistrictConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *District { return new(District) })
+	return rkcyimpl.NewStep(DistrictConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *District { return new(District) })
 }
 
 // DistrictUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -335,7 +335,7 @@ func DistrictEnsure(in *District) txn.TypedStep[*District] {
 
 // DistrictDelete returns a step that deletes the District with the given id. Its result is the deleted instance.
 func DistrictDelete(id DistrictKey) txn.TypedStep[*District] {
-	return rkcyimpl.NewStep(DistrictConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *District { return new(District) })
+	return rkcyimpl.NewStep(DistrictConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *District { return new(District) })
 }
 
 // DistrictCollect returns a step that runs Collect on the District with the given id.
@@ -602,7 +602,7 @@ func CustomerCreate(in *Customer) txn.TypedStep[*Customer] {
 
 // CustomerRead returns a step that reads the Customer with the given id.
 func CustomerRead(id CustomerKey) txn.TypedStep[*Customer] {
-	return rkcyimpl.NewStep(CustomerConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Customer { return new(Customer) })
+	return rkcyimpl.NewStep(CustomerConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Customer { return new(Customer) })
 }
 
 // CustomerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -623,7 +623,7 @@ func CustomerEnsure(in *Customer) txn.TypedStep[*Customer] {
 
 // CustomerDelete returns a step that deletes the Customer with the given id. Its result is the deleted instance.
 func CustomerDelete(id CustomerKey) txn.TypedStep[*Customer] {
-	return rkcyimpl.NewStep(CustomerConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Customer { return new(Customer) })
+	return rkcyimpl.NewStep(CustomerConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Customer { return new(Customer) })
 }
 
 // CustomerPay returns a step that runs Pay on the Customer with the given id.
@@ -724,7 +724,7 @@ var index_customer_by_name = column.NewIndex(new(Customer), 0)
 func (c CustomerCalls) ByName(cWId int32, cDId int32, cLast *string) concern.Range[CustomerKey, *Customer, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[CustomerKey, *Customer]{
 		Concern: CustomerConcern, Index: "customer_by_name", Read: func(key string) txn.TypedStep[*Customer] {
-			return rkcyimpl.NewStep(CustomerConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Customer { return new(Customer) })
+			return rkcyimpl.NewStep(CustomerConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Customer { return new(Customer) })
 		}, KeyOf: (*Customer).GetId, Sorter: index_customer_by_name, Parse: ParseCustomerKey,
 	}, index_customer_by_name.ValueOf(cWId, cDId, cLast))
 }
@@ -896,7 +896,7 @@ func HistoryCreate(in *History) txn.TypedStep[*History] {
 
 // HistoryRead returns a step that reads the History with the given id.
 func HistoryRead(id HistoryKey) txn.TypedStep[*History] {
-	return rkcyimpl.NewStep(HistoryConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *History { return new(History) })
+	return rkcyimpl.NewStep(HistoryConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *History { return new(History) })
 }
 
 // HistoryUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -917,7 +917,7 @@ func HistoryEnsure(in *History) txn.TypedStep[*History] {
 
 // HistoryDelete returns a step that deletes the History with the given id. Its result is the deleted instance.
 func HistoryDelete(id HistoryKey) txn.TypedStep[*History] {
-	return rkcyimpl.NewStep(HistoryConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *History { return new(History) })
+	return rkcyimpl.NewStep(HistoryConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *History { return new(History) })
 }
 
 // HistoryCalls calls the commands of History instances within a function.
@@ -1102,7 +1102,7 @@ func OrderCreate(in *Order) txn.TypedStep[*Order] {
 
 // OrderRead returns a step that reads the Order with the given id.
 func OrderRead(id OrderKey) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Order { return new(Order) })
 }
 
 // OrderUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -1123,7 +1123,7 @@ func OrderEnsure(in *Order) txn.TypedStep[*Order] {
 
 // OrderDelete returns a step that deletes the Order with the given id. Its result is the deleted instance.
 func OrderDelete(id OrderKey) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Order { return new(Order) })
 }
 
 // OrderShip returns a step that runs Ship on the Order with the given id.
@@ -1210,7 +1210,7 @@ var index_order_by_customer = column.NewIndex(new(Order), 0)
 func (c OrderCalls) ByCustomer(oWId int32, oDId int32, oCId *int32) concern.Range[OrderKey, *Order, int32] {
 	return rkcyimpl.NewRange[int32](c.tx, rkcyimpl.Source[OrderKey, *Order]{
 		Concern: OrderConcern, Index: "order_by_customer", Read: func(key string) txn.TypedStep[*Order] {
-			return rkcyimpl.NewStep(OrderConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Order { return new(Order) })
+			return rkcyimpl.NewStep(OrderConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Order { return new(Order) })
 		}, KeyOf: (*Order).GetId, Sorter: index_order_by_customer, Parse: ParseOrderKey,
 	}, index_order_by_customer.ValueOf(oWId, oDId, oCId))
 }
@@ -1348,7 +1348,7 @@ func NewOrderRowCreate(in *NewOrderRow) txn.TypedStep[*NewOrderRow] {
 
 // NewOrderRowRead returns a step that reads the NewOrderRow with the given id.
 func NewOrderRowRead(id NewOrderRowKey) txn.TypedStep[*NewOrderRow] {
-	return rkcyimpl.NewStep(NewOrderRowConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *NewOrderRow { return new(NewOrderRow) })
+	return rkcyimpl.NewStep(NewOrderRowConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *NewOrderRow { return new(NewOrderRow) })
 }
 
 // NewOrderRowUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -1369,7 +1369,7 @@ func NewOrderRowEnsure(in *NewOrderRow) txn.TypedStep[*NewOrderRow] {
 
 // NewOrderRowDelete returns a step that deletes the NewOrderRow with the given id. Its result is the deleted instance.
 func NewOrderRowDelete(id NewOrderRowKey) txn.TypedStep[*NewOrderRow] {
-	return rkcyimpl.NewStep(NewOrderRowConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *NewOrderRow { return new(NewOrderRow) })
+	return rkcyimpl.NewStep(NewOrderRowConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *NewOrderRow { return new(NewOrderRow) })
 }
 
 // NewOrderRowCalls calls the commands of NewOrderRow instances within a function.
@@ -1443,7 +1443,7 @@ var index_new_order_row_by_district = column.NewIndex(new(NewOrderRow), 0)
 func (c NewOrderRowCalls) ByDistrict(noWId int32, noDId int32) concern.Range[NewOrderRowKey, *NewOrderRow, int32] {
 	return rkcyimpl.NewRange[int32](c.tx, rkcyimpl.Source[NewOrderRowKey, *NewOrderRow]{
 		Concern: NewOrderRowConcern, Index: "new_order_row_by_district", Read: func(key string) txn.TypedStep[*NewOrderRow] {
-			return rkcyimpl.NewStep(NewOrderRowConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *NewOrderRow { return new(NewOrderRow) })
+			return rkcyimpl.NewStep(NewOrderRowConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *NewOrderRow { return new(NewOrderRow) })
 		}, KeyOf: (*NewOrderRow).GetId, Sorter: index_new_order_row_by_district, Parse: ParseNewOrderRowKey,
 	}, index_new_order_row_by_district.ValueOf(noWId, noDId))
 }
@@ -1565,7 +1565,7 @@ func OrderLineCreate(in *OrderLine) txn.TypedStep[*OrderLine] {
 
 // OrderLineRead returns a step that reads the OrderLine with the given id.
 func OrderLineRead(id OrderLineKey) txn.TypedStep[*OrderLine] {
-	return rkcyimpl.NewStep(OrderLineConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *OrderLine { return new(OrderLine) })
+	return rkcyimpl.NewStep(OrderLineConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *OrderLine { return new(OrderLine) })
 }
 
 // OrderLineUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -1586,7 +1586,7 @@ func OrderLineEnsure(in *OrderLine) txn.TypedStep[*OrderLine] {
 
 // OrderLineDelete returns a step that deletes the OrderLine with the given id. Its result is the deleted instance.
 func OrderLineDelete(id OrderLineKey) txn.TypedStep[*OrderLine] {
-	return rkcyimpl.NewStep(OrderLineConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *OrderLine { return new(OrderLine) })
+	return rkcyimpl.NewStep(OrderLineConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *OrderLine { return new(OrderLine) })
 }
 
 // OrderLineDeliver returns a step that runs Deliver on the OrderLine with the given id.
@@ -1808,7 +1808,7 @@ func ItemCreate(in *Item) txn.TypedStep[*Item] {
 
 // ItemRead returns a step that reads the Item with the given i_id.
 func ItemRead(id ItemKey) txn.TypedStep[*Item] {
-	return rkcyimpl.NewStep(ItemConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Item { return new(Item) })
+	return rkcyimpl.NewStep(ItemConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Item { return new(Item) })
 }
 
 // ItemUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -1829,7 +1829,7 @@ func ItemEnsure(in *Item) txn.TypedStep[*Item] {
 
 // ItemDelete returns a step that deletes the Item with the given i_id. Its result is the deleted instance.
 func ItemDelete(id ItemKey) txn.TypedStep[*Item] {
-	return rkcyimpl.NewStep(ItemConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Item { return new(Item) })
+	return rkcyimpl.NewStep(ItemConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Item { return new(Item) })
 }
 
 // ItemCalls calls the commands of Item instances within a function.
@@ -2008,7 +2008,7 @@ func StockCreate(in *Stock) txn.TypedStep[*Stock] {
 
 // StockRead returns a step that reads the Stock with the given id.
 func StockRead(id StockKey) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Stock { return new(Stock) })
 }
 
 // StockUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -2029,7 +2029,7 @@ func StockEnsure(in *Stock) txn.TypedStep[*Stock] {
 
 // StockDelete returns a step that deletes the Stock with the given id. Its result is the deleted instance.
 func StockDelete(id StockKey) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Stock { return new(Stock) })
 }
 
 // StockTake returns a step that runs Take on the Stock with the given id.

@@ -26,7 +26,7 @@ func GuardedCreate(in *Guarded) txn.TypedStep[*Guarded] {
 
 // GuardedRead returns a step that reads the Guarded with the given id.
 func GuardedRead(id string) txn.TypedStep[*Guarded] {
-	return rkcyimpl.NewStep(GuardedConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Guarded { return new(Guarded) })
+	return rkcyimpl.NewStep(GuardedConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Guarded { return new(Guarded) })
 }
 
 // GuardedUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -47,7 +47,7 @@ func GuardedEnsure(in *Guarded) txn.TypedStep[*Guarded] {
 
 // GuardedDelete returns a step that deletes the Guarded with the given id. Its result is the deleted instance.
 func GuardedDelete(id string) txn.TypedStep[*Guarded] {
-	return rkcyimpl.NewStep(GuardedConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Guarded { return new(Guarded) })
+	return rkcyimpl.NewStep(GuardedConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Guarded { return new(Guarded) })
 }
 
 // GuardedCalls calls the commands of Guarded instances within a function.
@@ -229,7 +229,7 @@ func (*attemptServiceEdge) stepReadGuarded(in *Guarded) (none txn.TypedStep[*Gua
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(GuardedConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Guarded { return new(Guarded) }).AsCaller(), nil
+	return rkcyimpl.NewStep(GuardedConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Guarded { return new(Guarded) }).AsCaller(), nil
 }
 
 // RkcyMethods implements rkcyimpl.Service.

@@ -28,7 +28,7 @@ func NoteCreate(in *Note) txn.TypedStep[*Note] {
 
 // NoteRead returns a step that reads the Note with the given id.
 func NoteRead(id string) txn.TypedStep[*Note] {
-	return rkcyimpl.NewStep(NoteConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Note { return new(Note) })
+	return rkcyimpl.NewStep(NoteConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Note { return new(Note) })
 }
 
 // NoteUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -49,7 +49,7 @@ func NoteEnsure(in *Note) txn.TypedStep[*Note] {
 
 // NoteDelete returns a step that deletes the Note with the given id. Its result is the deleted instance.
 func NoteDelete(id string) txn.TypedStep[*Note] {
-	return rkcyimpl.NewStep(NoteConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Note { return new(Note) })
+	return rkcyimpl.NewStep(NoteConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Note { return new(Note) })
 }
 
 // NoteCalls calls the commands of Note instances within a function.
@@ -222,7 +222,7 @@ func ProfileCreate(in *Profile) txn.TypedStep[*Profile] {
 
 // ProfileRead returns a step that reads the Profile with the given id.
 func ProfileRead(id string) txn.TypedStep[*Profile] {
-	return rkcyimpl.NewStep(ProfileConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Profile { return new(Profile) })
+	return rkcyimpl.NewStep(ProfileConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Profile { return new(Profile) })
 }
 
 // ProfileUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -243,7 +243,7 @@ func ProfileEnsure(in *Profile) txn.TypedStep[*Profile] {
 
 // ProfileDelete returns a step that deletes the Profile with the given id. Its result is the deleted instance.
 func ProfileDelete(id string) txn.TypedStep[*Profile] {
-	return rkcyimpl.NewStep(ProfileConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Profile { return new(Profile) })
+	return rkcyimpl.NewStep(ProfileConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Profile { return new(Profile) })
 }
 
 // ProfileSalary returns a step that runs Salary on the Profile with the given id.
@@ -453,7 +453,7 @@ func BoardCreate(in *Board) txn.TypedStep[*Board] {
 
 // BoardRead returns a step that reads the Board with the given id.
 func BoardRead(id string) txn.TypedStep[*Board] {
-	return rkcyimpl.NewStep(BoardConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Board { return new(Board) })
+	return rkcyimpl.NewStep(BoardConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Board { return new(Board) })
 }
 
 // BoardUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -474,7 +474,7 @@ func BoardEnsure(in *Board) txn.TypedStep[*Board] {
 
 // BoardDelete returns a step that deletes the Board with the given id. Its result is the deleted instance.
 func BoardDelete(id string) txn.TypedStep[*Board] {
-	return rkcyimpl.NewStep(BoardConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Board { return new(Board) })
+	return rkcyimpl.NewStep(BoardConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Board { return new(Board) })
 }
 
 // BoardCalls calls the commands of Board instances within a function.
@@ -617,7 +617,7 @@ func LedgerCreate(in *Ledger) txn.TypedStep[*Ledger] {
 
 // LedgerRead returns a step that reads the Ledger with the given id.
 func LedgerRead(id string) txn.TypedStep[*Ledger] {
-	return rkcyimpl.NewStep(LedgerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Ledger { return new(Ledger) })
+	return rkcyimpl.NewStep(LedgerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Ledger { return new(Ledger) })
 }
 
 // LedgerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -638,7 +638,7 @@ func LedgerEnsure(in *Ledger) txn.TypedStep[*Ledger] {
 
 // LedgerDelete returns a step that deletes the Ledger with the given id. Its result is the deleted instance.
 func LedgerDelete(id string) txn.TypedStep[*Ledger] {
-	return rkcyimpl.NewStep(LedgerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Ledger { return new(Ledger) })
+	return rkcyimpl.NewStep(LedgerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Ledger { return new(Ledger) })
 }
 
 // LedgerCalls calls the commands of Ledger instances within a function.
@@ -899,7 +899,7 @@ func (*officeEdge) stepReadNote(in *Ref) (none txn.TypedStep[*Note], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Note { return new(Note) }).AsCaller(), nil
+	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Note { return new(Note) }).AsCaller(), nil
 }
 
 func (s *officeEdge) UpdateNote(ctx context.Context, in *UpdateNoteRequest) (*Note, error) {
@@ -925,7 +925,7 @@ func (*officeEdge) stepDeleteNote(in *Ref) (none txn.TypedStep[*Note], _ error) 
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Note { return new(Note) }).AsCaller(), nil
+	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Note { return new(Note) }).AsCaller(), nil
 }
 
 func (s *officeEdge) ReadSalary(ctx context.Context, in *Ref) (*Text, error) {

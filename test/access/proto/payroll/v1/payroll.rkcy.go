@@ -26,7 +26,7 @@ func EmployeeCreate(in *Employee) txn.TypedStep[*Employee] {
 
 // EmployeeRead returns a step that reads the Employee with the given id.
 func EmployeeRead(id string) txn.TypedStep[*Employee] {
-	return rkcyimpl.NewStep(EmployeeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Employee { return new(Employee) })
+	return rkcyimpl.NewStep(EmployeeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Employee { return new(Employee) })
 }
 
 // EmployeeUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -47,7 +47,7 @@ func EmployeeEnsure(in *Employee) txn.TypedStep[*Employee] {
 
 // EmployeeDelete returns a step that deletes the Employee with the given id. Its result is the deleted instance.
 func EmployeeDelete(id string) txn.TypedStep[*Employee] {
-	return rkcyimpl.NewStep(EmployeeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Employee { return new(Employee) })
+	return rkcyimpl.NewStep(EmployeeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Employee { return new(Employee) })
 }
 
 // EmployeeCalls calls the commands of Employee instances within a function.
@@ -244,7 +244,7 @@ func (*payrollEdge) stepReadEmployee(in *Ref) (none txn.TypedStep[*Employee], _ 
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(EmployeeConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Employee { return new(Employee) }).AsCaller(), nil
+	return rkcyimpl.NewStep(EmployeeConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Employee { return new(Employee) }).AsCaller(), nil
 }
 
 func (s *payrollEdge) UpdateEmployee(ctx context.Context, in *UpdateEmployeeRequest) (*Employee, error) {

@@ -53,7 +53,7 @@ func StafferCreate(in *Staffer) txn.TypedStep[*Staffer] {
 
 // StafferRead returns a step that reads the Staffer with the given id.
 func StafferRead(id StafferKey) txn.TypedStep[*Staffer] {
-	return rkcyimpl.NewStep(StafferConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Staffer { return new(Staffer) })
+	return rkcyimpl.NewStep(StafferConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Staffer { return new(Staffer) })
 }
 
 // StafferUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -74,7 +74,7 @@ func StafferEnsure(in *Staffer) txn.TypedStep[*Staffer] {
 
 // StafferDelete returns a step that deletes the Staffer with the given id. Its result is the deleted instance.
 func StafferDelete(id StafferKey) txn.TypedStep[*Staffer] {
-	return rkcyimpl.NewStep(StafferConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Staffer { return new(Staffer) })
+	return rkcyimpl.NewStep(StafferConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Staffer { return new(Staffer) })
 }
 
 // StafferCalls calls the commands of Staffer instances within a function.
@@ -220,7 +220,7 @@ func BookingCreate(in *Booking) txn.TypedStep[*Booking] {
 
 // BookingRead returns a step that reads the Booking with the given id.
 func BookingRead(id string) txn.TypedStep[*Booking] {
-	return rkcyimpl.NewStep(BookingConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Booking { return new(Booking) })
+	return rkcyimpl.NewStep(BookingConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Booking { return new(Booking) })
 }
 
 // BookingUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -241,7 +241,7 @@ func BookingEnsure(in *Booking) txn.TypedStep[*Booking] {
 
 // BookingDelete returns a step that deletes the Booking with the given id. Its result is the deleted instance.
 func BookingDelete(id string) txn.TypedStep[*Booking] {
-	return rkcyimpl.NewStep(BookingConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Booking { return new(Booking) })
+	return rkcyimpl.NewStep(BookingConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Booking { return new(Booking) })
 }
 
 // BookingQuote returns a step that runs Quote on the Booking with the given id.
@@ -433,7 +433,7 @@ func TutorCreate(in *Tutor) txn.TypedStep[*Tutor] {
 
 // TutorRead returns a step that reads the Tutor with the given id.
 func TutorRead(id string) txn.TypedStep[*Tutor] {
-	return rkcyimpl.NewStep(TutorConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Tutor { return new(Tutor) })
+	return rkcyimpl.NewStep(TutorConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Tutor { return new(Tutor) })
 }
 
 // TutorUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -454,7 +454,7 @@ func TutorEnsure(in *Tutor) txn.TypedStep[*Tutor] {
 
 // TutorDelete returns a step that deletes the Tutor with the given id. Its result is the deleted instance.
 func TutorDelete(id string) txn.TypedStep[*Tutor] {
-	return rkcyimpl.NewStep(TutorConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Tutor { return new(Tutor) })
+	return rkcyimpl.NewStep(TutorConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Tutor { return new(Tutor) })
 }
 
 // TutorCalls calls the commands of Tutor instances within a function.
@@ -602,7 +602,7 @@ func CartCreate(in *Cart) txn.TypedStep[*Cart] {
 
 // CartRead returns a step that reads the Cart with the given id.
 func CartRead(id string) txn.TypedStep[*Cart] {
-	return rkcyimpl.NewStep(CartConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Cart { return new(Cart) })
+	return rkcyimpl.NewStep(CartConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Cart { return new(Cart) })
 }
 
 // CartUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -623,7 +623,7 @@ func CartEnsure(in *Cart) txn.TypedStep[*Cart] {
 
 // CartDelete returns a step that deletes the Cart with the given id. Its result is the deleted instance.
 func CartDelete(id string) txn.TypedStep[*Cart] {
-	return rkcyimpl.NewStep(CartConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Cart { return new(Cart) })
+	return rkcyimpl.NewStep(CartConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Cart { return new(Cart) })
 }
 
 // CartCalls calls the commands of Cart instances within a function.
@@ -762,7 +762,7 @@ func ItemCreate(in *Item) txn.TypedStep[*Item] {
 
 // ItemRead returns a step that reads the Item with the given id.
 func ItemRead(id string) txn.TypedStep[*Item] {
-	return rkcyimpl.NewStep(ItemConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Item { return new(Item) })
+	return rkcyimpl.NewStep(ItemConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Item { return new(Item) })
 }
 
 // ItemUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -783,7 +783,7 @@ func ItemEnsure(in *Item) txn.TypedStep[*Item] {
 
 // ItemDelete returns a step that deletes the Item with the given id. Its result is the deleted instance.
 func ItemDelete(id string) txn.TypedStep[*Item] {
-	return rkcyimpl.NewStep(ItemConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Item { return new(Item) })
+	return rkcyimpl.NewStep(ItemConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Item { return new(Item) })
 }
 
 // ItemCalls calls the commands of Item instances within a function.
@@ -1032,7 +1032,7 @@ func (*studioEdge) stepReadBooking(in *Ref) (none txn.TypedStep[*Booking], _ err
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(BookingConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Booking { return new(Booking) }).AsCaller(), nil
+	return rkcyimpl.NewStep(BookingConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Booking { return new(Booking) }).AsCaller(), nil
 }
 
 func (s *studioEdge) ReadTutor(ctx context.Context, in *Ref) (*Tutor, error) {
@@ -1043,7 +1043,7 @@ func (*studioEdge) stepReadTutor(in *Ref) (none txn.TypedStep[*Tutor], _ error) 
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(TutorConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Tutor { return new(Tutor) }).AsCaller(), nil
+	return rkcyimpl.NewStep(TutorConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Tutor { return new(Tutor) }).AsCaller(), nil
 }
 
 func (s *studioEdge) UpdateTutor(ctx context.Context, in *UpdateTutorRequest) (*Tutor, error) {

@@ -26,7 +26,7 @@ func OrgCreate(in *Org) txn.TypedStep[*Org] {
 
 // OrgRead returns a step that reads the Org with the given id.
 func OrgRead(id string) txn.TypedStep[*Org] {
-	return rkcyimpl.NewStep(OrgConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Org { return new(Org) })
+	return rkcyimpl.NewStep(OrgConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Org { return new(Org) })
 }
 
 // OrgUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -47,7 +47,7 @@ func OrgEnsure(in *Org) txn.TypedStep[*Org] {
 
 // OrgDelete returns a step that deletes the Org with the given id. Its result is the deleted instance.
 func OrgDelete(id string) txn.TypedStep[*Org] {
-	return rkcyimpl.NewStep(OrgConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Org { return new(Org) })
+	return rkcyimpl.NewStep(OrgConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Org { return new(Org) })
 }
 
 // OrgCalls calls the commands of Org instances within a function.
@@ -209,7 +209,7 @@ func MemberCreate(in *Member) txn.TypedStep[*Member] {
 
 // MemberRead returns a step that reads the Member with the given id.
 func MemberRead(id MemberKey) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Member { return new(Member) })
+	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
 }
 
 // MemberUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -230,7 +230,7 @@ func MemberEnsure(in *Member) txn.TypedStep[*Member] {
 
 // MemberDelete returns a step that deletes the Member with the given id. Its result is the deleted instance.
 func MemberDelete(id MemberKey) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Member { return new(Member) })
+	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
 }
 
 // MemberCalls calls the commands of Member instances within a function.
@@ -309,7 +309,7 @@ var index_member_of_org = column.NewIndex(new(Member), 0)
 func (c MemberCalls) OfOrg(org string) concern.Range[MemberKey, *Member, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[MemberKey, *Member]{
 		Concern: MemberConcern, Index: "member_of_org", Read: func(key string) txn.TypedStep[*Member] {
-			return rkcyimpl.NewStep(MemberConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Member { return new(Member) })
+			return rkcyimpl.NewStep(MemberConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
 		}, KeyOf: (*Member).GetId, Sorter: index_member_of_org, Parse: ParseMemberKey,
 	}, index_member_of_org.ValueOf(org))
 }
@@ -321,7 +321,7 @@ var index_member_admins = column.NewIndex(new(Member), 1)
 func (c MemberCalls) Admins(org string) concern.Range[MemberKey, *Member, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[MemberKey, *Member]{
 		Concern: MemberConcern, Index: "member_admins", Read: func(key string) txn.TypedStep[*Member] {
-			return rkcyimpl.NewStep(MemberConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Member { return new(Member) })
+			return rkcyimpl.NewStep(MemberConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
 		}, KeyOf: (*Member).GetId, Sorter: index_member_admins, Parse: ParseMemberKey,
 	}, index_member_admins.ValueOf(org))
 }
@@ -407,7 +407,7 @@ func InvitationCreate(in *Invitation) txn.TypedStep[*Invitation] {
 
 // InvitationRead returns a step that reads the Invitation with the given code_hash.
 func InvitationRead(id string) txn.TypedStep[*Invitation] {
-	return rkcyimpl.NewStep(InvitationConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Invitation { return new(Invitation) })
+	return rkcyimpl.NewStep(InvitationConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Invitation { return new(Invitation) })
 }
 
 // InvitationUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -428,7 +428,7 @@ func InvitationEnsure(in *Invitation) txn.TypedStep[*Invitation] {
 
 // InvitationDelete returns a step that deletes the Invitation with the given code_hash. Its result is the deleted instance.
 func InvitationDelete(id string) txn.TypedStep[*Invitation] {
-	return rkcyimpl.NewStep(InvitationConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Invitation { return new(Invitation) })
+	return rkcyimpl.NewStep(InvitationConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Invitation { return new(Invitation) })
 }
 
 // InvitationCalls calls the commands of Invitation instances within a function.
@@ -600,7 +600,7 @@ func DocCreate(in *Doc) txn.TypedStep[*Doc] {
 
 // DocRead returns a step that reads the Doc with the given id.
 func DocRead(id DocKey) txn.TypedStep[*Doc] {
-	return rkcyimpl.NewStep(DocConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Doc { return new(Doc) })
+	return rkcyimpl.NewStep(DocConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Doc { return new(Doc) })
 }
 
 // DocUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -621,7 +621,7 @@ func DocEnsure(in *Doc) txn.TypedStep[*Doc] {
 
 // DocDelete returns a step that deletes the Doc with the given id. Its result is the deleted instance.
 func DocDelete(id DocKey) txn.TypedStep[*Doc] {
-	return rkcyimpl.NewStep(DocConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Doc { return new(Doc) })
+	return rkcyimpl.NewStep(DocConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Doc { return new(Doc) })
 }
 
 // DocQuote returns a step that runs Quote on the Doc with the given id.
@@ -851,7 +851,7 @@ func TaskCreate(in *Task) txn.TypedStep[*Task] {
 
 // TaskRead returns a step that reads the Task with the given id.
 func TaskRead(id TaskKey) txn.TypedStep[*Task] {
-	return rkcyimpl.NewStep(TaskConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Task { return new(Task) })
+	return rkcyimpl.NewStep(TaskConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Task { return new(Task) })
 }
 
 // TaskUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -872,7 +872,7 @@ func TaskEnsure(in *Task) txn.TypedStep[*Task] {
 
 // TaskDelete returns a step that deletes the Task with the given id. Its result is the deleted instance.
 func TaskDelete(id TaskKey) txn.TypedStep[*Task] {
-	return rkcyimpl.NewStep(TaskConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Task { return new(Task) })
+	return rkcyimpl.NewStep(TaskConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Task { return new(Task) })
 }
 
 // TaskCalls calls the commands of Task instances within a function.
@@ -944,7 +944,7 @@ var index_task_of_org = column.NewIndex(new(Task), 0)
 func (c TaskCalls) OfOrg(org string) concern.Range[TaskKey, *Task, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[TaskKey, *Task]{
 		Concern: TaskConcern, Index: "task_of_org", Read: func(key string) txn.TypedStep[*Task] {
-			return rkcyimpl.NewStep(TaskConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Task { return new(Task) })
+			return rkcyimpl.NewStep(TaskConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Task { return new(Task) })
 		}, KeyOf: (*Task).GetId, Sorter: index_task_of_org, Parse: ParseTaskKey,
 	}, index_task_of_org.ValueOf(org))
 }
@@ -1026,7 +1026,7 @@ func InvoiceCreate(in *Invoice) txn.TypedStep[*Invoice] {
 
 // InvoiceRead returns a step that reads the Invoice with the given id.
 func InvoiceRead(id string) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Invoice { return new(Invoice) })
+	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Invoice { return new(Invoice) })
 }
 
 // InvoiceUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -1047,7 +1047,7 @@ func InvoiceEnsure(in *Invoice) txn.TypedStep[*Invoice] {
 
 // InvoiceDelete returns a step that deletes the Invoice with the given id. Its result is the deleted instance.
 func InvoiceDelete(id string) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Invoice { return new(Invoice) })
+	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Invoice { return new(Invoice) })
 }
 
 // InvoiceCalls calls the commands of Invoice instances within a function.
@@ -1401,7 +1401,7 @@ func (*teamEdge) stepReadInvoice(in *Ref) (none txn.TypedStep[*Invoice], _ error
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Invoice { return new(Invoice) }).AsCaller(), nil
+	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Invoice { return new(Invoice) }).AsCaller(), nil
 }
 
 func (s *teamEdge) Gather(ctx context.Context, in *Ref) (*Folder, error) {

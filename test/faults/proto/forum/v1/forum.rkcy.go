@@ -28,7 +28,7 @@ func ArticleCreate(in *Article) txn.TypedStep[*Article] {
 
 // ArticleRead returns a step that reads the Article with the given id.
 func ArticleRead(id string) txn.TypedStep[*Article] {
-	return rkcyimpl.NewStep(ArticleConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Article { return new(Article) })
+	return rkcyimpl.NewStep(ArticleConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Article { return new(Article) })
 }
 
 // ArticleUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -49,7 +49,7 @@ func ArticleEnsure(in *Article) txn.TypedStep[*Article] {
 
 // ArticleDelete returns a step that deletes the Article with the given id. Its result is the deleted instance.
 func ArticleDelete(id string) txn.TypedStep[*Article] {
-	return rkcyimpl.NewStep(ArticleConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Article { return new(Article) })
+	return rkcyimpl.NewStep(ArticleConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Article { return new(Article) })
 }
 
 // ArticleCalls calls the commands of Article instances within a function.
@@ -190,7 +190,7 @@ func NoteCreate(in *Note) txn.TypedStep[*Note] {
 
 // NoteRead returns a step that reads the Note with the given id.
 func NoteRead(id string) txn.TypedStep[*Note] {
-	return rkcyimpl.NewStep(NoteConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Note { return new(Note) })
+	return rkcyimpl.NewStep(NoteConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Note { return new(Note) })
 }
 
 // NoteUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -211,7 +211,7 @@ func NoteEnsure(in *Note) txn.TypedStep[*Note] {
 
 // NoteDelete returns a step that deletes the Note with the given id. Its result is the deleted instance.
 func NoteDelete(id string) txn.TypedStep[*Note] {
-	return rkcyimpl.NewStep(NoteConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Note { return new(Note) })
+	return rkcyimpl.NewStep(NoteConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Note { return new(Note) })
 }
 
 // NoteCalls calls the commands of Note instances within a function.
@@ -378,7 +378,7 @@ func MemberCreate(in *Member) txn.TypedStep[*Member] {
 
 // MemberRead returns a step that reads the Member with the given id.
 func MemberRead(id MemberKey) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Member { return new(Member) })
+	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
 }
 
 // MemberUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -399,7 +399,7 @@ func MemberEnsure(in *Member) txn.TypedStep[*Member] {
 
 // MemberDelete returns a step that deletes the Member with the given id. Its result is the deleted instance.
 func MemberDelete(id MemberKey) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Member { return new(Member) })
+	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
 }
 
 // MemberCalls calls the commands of Member instances within a function.

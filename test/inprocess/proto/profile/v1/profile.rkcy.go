@@ -22,7 +22,7 @@ func ProfileCreate(in *Profile) txn.TypedStep[*Profile] {
 
 // ProfileRead returns a step that reads the Profile with the given id.
 func ProfileRead(id string) txn.TypedStep[*Profile] {
-	return rkcyimpl.NewStep(ProfileConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Profile { return new(Profile) })
+	return rkcyimpl.NewStep(ProfileConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Profile { return new(Profile) })
 }
 
 // ProfileUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -43,7 +43,7 @@ func ProfileEnsure(in *Profile) txn.TypedStep[*Profile] {
 
 // ProfileDelete returns a step that deletes the Profile with the given id. Its result is the deleted instance.
 func ProfileDelete(id string) txn.TypedStep[*Profile] {
-	return rkcyimpl.NewStep(ProfileConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Profile { return new(Profile) })
+	return rkcyimpl.NewStep(ProfileConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Profile { return new(Profile) })
 }
 
 // ProfileDebit returns a step that runs Debit on the Profile with the given id.

@@ -26,7 +26,7 @@ func WalletCreate(in *Wallet) txn.TypedStep[*Wallet] {
 
 // WalletRead returns a step that reads the Wallet with the given id.
 func WalletRead(id string) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Wallet { return new(Wallet) })
 }
 
 // WalletUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -47,7 +47,7 @@ func WalletEnsure(in *Wallet) txn.TypedStep[*Wallet] {
 
 // WalletDelete returns a step that deletes the Wallet with the given id. Its result is the deleted instance.
 func WalletDelete(id string) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Wallet { return new(Wallet) })
 }
 
 // WalletAdd returns a step that runs Add on the Wallet with the given id.
@@ -272,7 +272,7 @@ func (*walletServiceEdge) stepGet(in *Key) (none txn.TypedStep[*Wallet], _ error
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Wallet { return new(Wallet) }).AsCaller(), nil
+	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Wallet { return new(Wallet) }).AsCaller(), nil
 }
 
 func (s *walletServiceEdge) Update(ctx context.Context, in *UpdateRequest) (*Wallet, error) {
@@ -298,7 +298,7 @@ func (*walletServiceEdge) stepClose(in *Key) (none txn.TypedStep[*Wallet], _ err
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Wallet { return new(Wallet) }).AsCaller(), nil
+	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Wallet { return new(Wallet) }).AsCaller(), nil
 }
 
 func (s *walletServiceEdge) Post(ctx context.Context, in *PostRequest) (*Receipt, error) {

@@ -26,7 +26,7 @@ func SeatCreate(in *Seat) txn.TypedStep[*Seat] {
 
 // SeatRead returns a step that reads the Seat with the given id.
 func SeatRead(id string) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Seat { return new(Seat) })
 }
 
 // SeatUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -47,7 +47,7 @@ func SeatEnsure(in *Seat) txn.TypedStep[*Seat] {
 
 // SeatDelete returns a step that deletes the Seat with the given id. Its result is the deleted instance.
 func SeatDelete(id string) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Seat { return new(Seat) })
 }
 
 // SeatCalls calls the commands of Seat instances within a function.
@@ -283,7 +283,7 @@ func (*theaterServiceEdge) stepReadSeat(in *SeatRequest) (none txn.TypedStep[*Se
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Seat { return new(Seat) }).AsCaller(), nil
+	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Seat { return new(Seat) }).AsCaller(), nil
 }
 
 func (s *theaterServiceEdge) SeatMap(ctx context.Context, in *ShowRequest) (*SeatList, error) {

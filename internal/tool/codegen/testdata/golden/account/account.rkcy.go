@@ -25,7 +25,7 @@ func AccountCreate(in *Account) txn.TypedStep[*Account] {
 
 // AccountRead returns a step that reads the Account with the given id.
 func AccountRead(id string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Account { return new(Account) })
 }
 
 // AccountUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -46,7 +46,7 @@ func AccountEnsure(in *Account) txn.TypedStep[*Account] {
 
 // AccountDelete returns a step that deletes the Account with the given id. Its result is the deleted instance.
 func AccountDelete(id string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Account { return new(Account) })
 }
 
 // AccountCredit returns a step that runs Credit on the Account with the given id.
@@ -226,7 +226,7 @@ func InvoiceCreate(in *Invoice) txn.TypedStep[*Invoice] {
 
 // InvoiceRead returns a step that reads the Invoice with the given id.
 func InvoiceRead(id string) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Invoice { return new(Invoice) })
+	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Invoice { return new(Invoice) })
 }
 
 // InvoiceUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -247,7 +247,7 @@ func InvoiceEnsure(in *Invoice) txn.TypedStep[*Invoice] {
 
 // InvoiceDelete returns a step that deletes the Invoice with the given id. Its result is the deleted instance.
 func InvoiceDelete(id string) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Invoice { return new(Invoice) })
+	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Invoice { return new(Invoice) })
 }
 
 // InvoiceCalls calls the commands of Invoice instances within a function.

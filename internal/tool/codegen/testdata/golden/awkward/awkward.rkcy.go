@@ -24,7 +24,7 @@ func PlaceCreate(in *Place) txn.TypedStep[*Place] {
 
 // PlaceRead returns a step that reads the Place with the given id.
 func PlaceRead(id string) txn.TypedStep[*Place] {
-	return rkcyimpl.NewStep(PlaceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Place { return new(Place) })
+	return rkcyimpl.NewStep(PlaceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Place { return new(Place) })
 }
 
 // PlaceUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -45,7 +45,7 @@ func PlaceEnsure(in *Place) txn.TypedStep[*Place] {
 
 // PlaceDelete returns a step that deletes the Place with the given id. Its result is the deleted instance.
 func PlaceDelete(id string) txn.TypedStep[*Place] {
-	return rkcyimpl.NewStep(PlaceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Place { return new(Place) })
+	return rkcyimpl.NewStep(PlaceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Place { return new(Place) })
 }
 
 // PlaceCalls calls the commands of Place instances within a function.

@@ -22,7 +22,7 @@ func BillCreate(in *Bill) txn.TypedStep[*Bill] {
 
 // BillRead returns a step that reads the Bill with the given id.
 func BillRead(id string) txn.TypedStep[*Bill] {
-	return rkcyimpl.NewStep(BillConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Bill { return new(Bill) })
+	return rkcyimpl.NewStep(BillConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Bill { return new(Bill) })
 }
 
 // BillUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -43,7 +43,7 @@ func BillEnsure(in *Bill) txn.TypedStep[*Bill] {
 
 // BillDelete returns a step that deletes the Bill with the given id. Its result is the deleted instance.
 func BillDelete(id string) txn.TypedStep[*Bill] {
-	return rkcyimpl.NewStep(BillConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Bill { return new(Bill) })
+	return rkcyimpl.NewStep(BillConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Bill { return new(Bill) })
 }
 
 // BillPay returns a step that runs Pay on the Bill with the given id.

@@ -65,7 +65,7 @@ func OrderCreate(in *Order) txn.TypedStep[*Order] {
 
 // OrderRead returns a step that reads the Order with the given id.
 func OrderRead(id OrderKey) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Order { return new(Order) })
 }
 
 // OrderUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -86,7 +86,7 @@ func OrderEnsure(in *Order) txn.TypedStep[*Order] {
 
 // OrderDelete returns a step that deletes the Order with the given id. Its result is the deleted instance.
 func OrderDelete(id OrderKey) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Order { return new(Order) })
 }
 
 // OrderCalls calls the commands of Order instances within a function.
@@ -258,7 +258,7 @@ func CustomerCreate(in *Customer) txn.TypedStep[*Customer] {
 
 // CustomerRead returns a step that reads the Customer with the given email.
 func CustomerRead(id string) txn.TypedStep[*Customer] {
-	return rkcyimpl.NewStep(CustomerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Customer { return new(Customer) })
+	return rkcyimpl.NewStep(CustomerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Customer { return new(Customer) })
 }
 
 // CustomerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -279,7 +279,7 @@ func CustomerEnsure(in *Customer) txn.TypedStep[*Customer] {
 
 // CustomerDelete returns a step that deletes the Customer with the given email. Its result is the deleted instance.
 func CustomerDelete(id string) txn.TypedStep[*Customer] {
-	return rkcyimpl.NewStep(CustomerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Customer { return new(Customer) })
+	return rkcyimpl.NewStep(CustomerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Customer { return new(Customer) })
 }
 
 // CustomerCalls calls the commands of Customer instances within a function.
@@ -445,7 +445,7 @@ func SeatCreate(in *Seat) txn.TypedStep[*Seat] {
 
 // SeatRead returns a step that reads the Seat with the given id.
 func SeatRead(id SeatKey) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Seat { return new(Seat) })
 }
 
 // SeatUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -466,7 +466,7 @@ func SeatEnsure(in *Seat) txn.TypedStep[*Seat] {
 
 // SeatDelete returns a step that deletes the Seat with the given id. Its result is the deleted instance.
 func SeatDelete(id SeatKey) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Seat { return new(Seat) })
 }
 
 // SeatCalls calls the commands of Seat instances within a function.
@@ -617,7 +617,7 @@ func PriceCreate(in *Price) txn.TypedStep[*Price] {
 
 // PriceRead returns a step that reads the Price with the given id.
 func PriceRead(id string) txn.TypedStep[*Price] {
-	return rkcyimpl.NewStep(PriceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Price { return new(Price) })
+	return rkcyimpl.NewStep(PriceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Price { return new(Price) })
 }
 
 // PriceUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -638,7 +638,7 @@ func PriceEnsure(in *Price) txn.TypedStep[*Price] {
 
 // PriceDelete returns a step that deletes the Price with the given id. Its result is the deleted instance.
 func PriceDelete(id string) txn.TypedStep[*Price] {
-	return rkcyimpl.NewStep(PriceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Price { return new(Price) })
+	return rkcyimpl.NewStep(PriceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Price { return new(Price) })
 }
 
 // PriceCalls calls the commands of Price instances within a function.

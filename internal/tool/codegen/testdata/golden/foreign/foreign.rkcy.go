@@ -25,7 +25,7 @@ func CounterCreate(in *Counter) txn.TypedStep[*Counter] {
 
 // CounterRead returns a step that reads the Counter with the given id.
 func CounterRead(id string) txn.TypedStep[*Counter] {
-	return rkcyimpl.NewStep(CounterConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Counter { return new(Counter) })
+	return rkcyimpl.NewStep(CounterConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Counter { return new(Counter) })
 }
 
 // CounterUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -46,7 +46,7 @@ func CounterEnsure(in *Counter) txn.TypedStep[*Counter] {
 
 // CounterDelete returns a step that deletes the Counter with the given id. Its result is the deleted instance.
 func CounterDelete(id string) txn.TypedStep[*Counter] {
-	return rkcyimpl.NewStep(CounterConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Counter { return new(Counter) })
+	return rkcyimpl.NewStep(CounterConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Counter { return new(Counter) })
 }
 
 // CounterAdd returns a step that runs Add on the Counter with the given id.

@@ -27,7 +27,7 @@ func HeroCreate(in *Hero) txn.TypedStep[*Hero] {
 
 // HeroRead returns a step that reads the Hero with the given id.
 func HeroRead(id string) txn.TypedStep[*Hero] {
-	return rkcyimpl.NewStep(HeroConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Hero { return new(Hero) })
+	return rkcyimpl.NewStep(HeroConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Hero { return new(Hero) })
 }
 
 // HeroUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -48,7 +48,7 @@ func HeroEnsure(in *Hero) txn.TypedStep[*Hero] {
 
 // HeroDelete returns a step that deletes the Hero with the given id. Its result is the deleted instance.
 func HeroDelete(id string) txn.TypedStep[*Hero] {
-	return rkcyimpl.NewStep(HeroConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Hero { return new(Hero) })
+	return rkcyimpl.NewStep(HeroConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Hero { return new(Hero) })
 }
 
 // HeroSpend returns a step that runs Spend on the Hero with the given id.
@@ -322,7 +322,7 @@ func DiaryCreate(in *Diary) txn.TypedStep[*Diary] {
 
 // DiaryRead returns a step that reads the Diary with the given id.
 func DiaryRead(id string) txn.TypedStep[*Diary] {
-	return rkcyimpl.NewStep(DiaryConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Diary { return new(Diary) })
+	return rkcyimpl.NewStep(DiaryConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Diary { return new(Diary) })
 }
 
 // DiaryUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -343,7 +343,7 @@ func DiaryEnsure(in *Diary) txn.TypedStep[*Diary] {
 
 // DiaryDelete returns a step that deletes the Diary with the given id. Its result is the deleted instance.
 func DiaryDelete(id string) txn.TypedStep[*Diary] {
-	return rkcyimpl.NewStep(DiaryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Diary { return new(Diary) })
+	return rkcyimpl.NewStep(DiaryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Diary { return new(Diary) })
 }
 
 // DiaryCalls calls the commands of Diary instances within a function.
@@ -486,7 +486,7 @@ func LedgerCreate(in *Ledger) txn.TypedStep[*Ledger] {
 
 // LedgerRead returns a step that reads the Ledger with the given id.
 func LedgerRead(id string) txn.TypedStep[*Ledger] {
-	return rkcyimpl.NewStep(LedgerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Ledger { return new(Ledger) })
+	return rkcyimpl.NewStep(LedgerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Ledger { return new(Ledger) })
 }
 
 // LedgerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -507,7 +507,7 @@ func LedgerEnsure(in *Ledger) txn.TypedStep[*Ledger] {
 
 // LedgerDelete returns a step that deletes the Ledger with the given id. Its result is the deleted instance.
 func LedgerDelete(id string) txn.TypedStep[*Ledger] {
-	return rkcyimpl.NewStep(LedgerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Ledger { return new(Ledger) })
+	return rkcyimpl.NewStep(LedgerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Ledger { return new(Ledger) })
 }
 
 // LedgerCalls calls the commands of Ledger instances within a function.
@@ -649,7 +649,7 @@ func ClubCreate(in *Club) txn.TypedStep[*Club] {
 
 // ClubRead returns a step that reads the Club with the given id.
 func ClubRead(id string) txn.TypedStep[*Club] {
-	return rkcyimpl.NewStep(ClubConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Club { return new(Club) })
+	return rkcyimpl.NewStep(ClubConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Club { return new(Club) })
 }
 
 // ClubUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -670,7 +670,7 @@ func ClubEnsure(in *Club) txn.TypedStep[*Club] {
 
 // ClubDelete returns a step that deletes the Club with the given id. Its result is the deleted instance.
 func ClubDelete(id string) txn.TypedStep[*Club] {
-	return rkcyimpl.NewStep(ClubConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Club { return new(Club) })
+	return rkcyimpl.NewStep(ClubConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Club { return new(Club) })
 }
 
 // ClubCalls calls the commands of Club instances within a function.
@@ -848,7 +848,7 @@ func RankCreate(in *Rank) txn.TypedStep[*Rank] {
 
 // RankRead returns a step that reads the Rank with the given id.
 func RankRead(id RankKey) txn.TypedStep[*Rank] {
-	return rkcyimpl.NewStep(RankConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Rank { return new(Rank) })
+	return rkcyimpl.NewStep(RankConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Rank { return new(Rank) })
 }
 
 // RankUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -869,7 +869,7 @@ func RankEnsure(in *Rank) txn.TypedStep[*Rank] {
 
 // RankDelete returns a step that deletes the Rank with the given id. Its result is the deleted instance.
 func RankDelete(id RankKey) txn.TypedStep[*Rank] {
-	return rkcyimpl.NewStep(RankConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Rank { return new(Rank) })
+	return rkcyimpl.NewStep(RankConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Rank { return new(Rank) })
 }
 
 // RankCalls calls the commands of Rank instances within a function.
@@ -1017,7 +1017,7 @@ func VaultCreate(in *Vault) txn.TypedStep[*Vault] {
 
 // VaultRead returns a step that reads the Vault with the given id.
 func VaultRead(id string) txn.TypedStep[*Vault] {
-	return rkcyimpl.NewStep(VaultConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Vault { return new(Vault) })
+	return rkcyimpl.NewStep(VaultConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Vault { return new(Vault) })
 }
 
 // VaultUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -1038,7 +1038,7 @@ func VaultEnsure(in *Vault) txn.TypedStep[*Vault] {
 
 // VaultDelete returns a step that deletes the Vault with the given id. Its result is the deleted instance.
 func VaultDelete(id string) txn.TypedStep[*Vault] {
-	return rkcyimpl.NewStep(VaultConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Vault { return new(Vault) })
+	return rkcyimpl.NewStep(VaultConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Vault { return new(Vault) })
 }
 
 // VaultCalls calls the commands of Vault instances within a function.
@@ -1205,7 +1205,7 @@ func (*guildEdge) stepReadHero(in *Hero) (none txn.TypedStep[*Hero], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(HeroConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Hero { return new(Hero) }).AsCaller(), nil
+	return rkcyimpl.NewStep(HeroConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Hero { return new(Hero) }).AsCaller(), nil
 }
 
 func (s *guildEdge) UpdateHero(ctx context.Context, in *UpdateHeroRequest) (*Hero, error) {
@@ -1231,7 +1231,7 @@ func (*guildEdge) stepDeleteHero(in *Hero) (none txn.TypedStep[*Hero], _ error) 
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(HeroConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Hero { return new(Hero) }).AsCaller(), nil
+	return rkcyimpl.NewStep(HeroConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Hero { return new(Hero) }).AsCaller(), nil
 }
 
 func (s *guildEdge) Spend(ctx context.Context, in *SpendRequest) (*Hero, error) {

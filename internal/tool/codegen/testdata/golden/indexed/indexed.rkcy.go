@@ -61,7 +61,7 @@ func ShipmentCreate(in *Shipment) txn.TypedStep[*Shipment] {
 
 // ShipmentRead returns a step that reads the Shipment with the given id.
 func ShipmentRead(id ShipmentKey) txn.TypedStep[*Shipment] {
-	return rkcyimpl.NewStep(ShipmentConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Shipment { return new(Shipment) })
+	return rkcyimpl.NewStep(ShipmentConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Shipment { return new(Shipment) })
 }
 
 // ShipmentUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -82,7 +82,7 @@ func ShipmentEnsure(in *Shipment) txn.TypedStep[*Shipment] {
 
 // ShipmentDelete returns a step that deletes the Shipment with the given id. Its result is the deleted instance.
 func ShipmentDelete(id ShipmentKey) txn.TypedStep[*Shipment] {
-	return rkcyimpl.NewStep(ShipmentConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Shipment { return new(Shipment) })
+	return rkcyimpl.NewStep(ShipmentConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Shipment { return new(Shipment) })
 }
 
 // ShipmentCalls calls the commands of Shipment instances within a function.
@@ -154,7 +154,7 @@ var index_shipment_by_customer = column.NewIndex(new(Shipment), 0)
 func (c ShipmentCalls) ByCustomer(sWId int32, customer string) concern.Range[ShipmentKey, *Shipment, int64] {
 	return rkcyimpl.NewRange[int64](c.tx, rkcyimpl.Source[ShipmentKey, *Shipment]{
 		Concern: ShipmentConcern, Index: "shipment_by_customer", Read: func(key string) txn.TypedStep[*Shipment] {
-			return rkcyimpl.NewStep(ShipmentConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Shipment { return new(Shipment) })
+			return rkcyimpl.NewStep(ShipmentConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Shipment { return new(Shipment) })
 		}, KeyOf: (*Shipment).GetId, Sorter: index_shipment_by_customer, Parse: ParseShipmentKey,
 	}, index_shipment_by_customer.ValueOf(sWId, customer))
 }
@@ -166,7 +166,7 @@ var index_shipment_by_carrier = column.NewIndex(new(Shipment), 1)
 func (c ShipmentCalls) ByCarrier(carrier *int32) concern.Range[ShipmentKey, *Shipment, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[ShipmentKey, *Shipment]{
 		Concern: ShipmentConcern, Index: "shipment_by_carrier", Read: func(key string) txn.TypedStep[*Shipment] {
-			return rkcyimpl.NewStep(ShipmentConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Shipment { return new(Shipment) })
+			return rkcyimpl.NewStep(ShipmentConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Shipment { return new(Shipment) })
 		}, KeyOf: (*Shipment).GetId, Sorter: index_shipment_by_carrier, Parse: ParseShipmentKey,
 	}, index_shipment_by_carrier.ValueOf(carrier))
 }
@@ -178,7 +178,7 @@ var index_shipment_unsent = column.NewIndex(new(Shipment), 2)
 func (c ShipmentCalls) Unsent(sWId int32) concern.Range[ShipmentKey, *Shipment, int64] {
 	return rkcyimpl.NewRange[int64](c.tx, rkcyimpl.Source[ShipmentKey, *Shipment]{
 		Concern: ShipmentConcern, Index: "shipment_unsent", Read: func(key string) txn.TypedStep[*Shipment] {
-			return rkcyimpl.NewStep(ShipmentConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Shipment { return new(Shipment) })
+			return rkcyimpl.NewStep(ShipmentConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Shipment { return new(Shipment) })
 		}, KeyOf: (*Shipment).GetId, Sorter: index_shipment_unsent, Parse: ParseShipmentKey,
 	}, index_shipment_unsent.ValueOf(sWId))
 }
@@ -272,7 +272,7 @@ func TicketCreate(in *Ticket) txn.TypedStep[*Ticket] {
 
 // TicketRead returns a step that reads the Ticket with the given id.
 func TicketRead(id string) txn.TypedStep[*Ticket] {
-	return rkcyimpl.NewStep(TicketConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Ticket { return new(Ticket) })
+	return rkcyimpl.NewStep(TicketConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Ticket { return new(Ticket) })
 }
 
 // TicketUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -293,7 +293,7 @@ func TicketEnsure(in *Ticket) txn.TypedStep[*Ticket] {
 
 // TicketDelete returns a step that deletes the Ticket with the given id. Its result is the deleted instance.
 func TicketDelete(id string) txn.TypedStep[*Ticket] {
-	return rkcyimpl.NewStep(TicketConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Ticket { return new(Ticket) })
+	return rkcyimpl.NewStep(TicketConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Ticket { return new(Ticket) })
 }
 
 // TicketCalls calls the commands of Ticket instances within a function.

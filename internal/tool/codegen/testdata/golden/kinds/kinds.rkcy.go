@@ -24,7 +24,7 @@ func EverythingCreate(in *Everything) txn.TypedStep[*Everything] {
 
 // EverythingRead returns a step that reads the Everything with the given id.
 func EverythingRead(id string) txn.TypedStep[*Everything] {
-	return rkcyimpl.NewStep(EverythingConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Everything { return new(Everything) })
+	return rkcyimpl.NewStep(EverythingConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Everything { return new(Everything) })
 }
 
 // EverythingUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -45,7 +45,7 @@ func EverythingEnsure(in *Everything) txn.TypedStep[*Everything] {
 
 // EverythingDelete returns a step that deletes the Everything with the given id. Its result is the deleted instance.
 func EverythingDelete(id string) txn.TypedStep[*Everything] {
-	return rkcyimpl.NewStep(EverythingConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Everything { return new(Everything) })
+	return rkcyimpl.NewStep(EverythingConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Everything { return new(Everything) })
 }
 
 // EverythingCalls calls the commands of Everything instances within a function.
@@ -213,7 +213,7 @@ func IndexedCreate(in *Indexed) txn.TypedStep[*Indexed] {
 
 // IndexedRead returns a step that reads the Indexed with the given id.
 func IndexedRead(id string) txn.TypedStep[*Indexed] {
-	return rkcyimpl.NewStep(IndexedConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Indexed { return new(Indexed) })
+	return rkcyimpl.NewStep(IndexedConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Indexed { return new(Indexed) })
 }
 
 // IndexedUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -234,7 +234,7 @@ func IndexedEnsure(in *Indexed) txn.TypedStep[*Indexed] {
 
 // IndexedDelete returns a step that deletes the Indexed with the given id. Its result is the deleted instance.
 func IndexedDelete(id string) txn.TypedStep[*Indexed] {
-	return rkcyimpl.NewStep(IndexedConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Indexed { return new(Indexed) })
+	return rkcyimpl.NewStep(IndexedConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Indexed { return new(Indexed) })
 }
 
 // IndexedCalls calls the commands of Indexed instances within a function.

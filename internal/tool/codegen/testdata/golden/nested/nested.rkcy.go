@@ -24,7 +24,7 @@ func TreeCreate(in *Tree) txn.TypedStep[*Tree] {
 
 // TreeRead returns a step that reads the Tree with the given id.
 func TreeRead(id string) txn.TypedStep[*Tree] {
-	return rkcyimpl.NewStep(TreeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Tree { return new(Tree) })
+	return rkcyimpl.NewStep(TreeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Tree { return new(Tree) })
 }
 
 // TreeUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -45,7 +45,7 @@ func TreeEnsure(in *Tree) txn.TypedStep[*Tree] {
 
 // TreeDelete returns a step that deletes the Tree with the given id. Its result is the deleted instance.
 func TreeDelete(id string) txn.TypedStep[*Tree] {
-	return rkcyimpl.NewStep(TreeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Tree { return new(Tree) })
+	return rkcyimpl.NewStep(TreeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Tree { return new(Tree) })
 }
 
 // TreeCalls calls the commands of Tree instances within a function.

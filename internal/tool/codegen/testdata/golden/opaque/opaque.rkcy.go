@@ -22,7 +22,7 @@ func ViolinCreate(in *Violin) txn.TypedStep[*Violin] {
 
 // ViolinRead returns a step that reads the Violin with the given string.
 func ViolinRead(id string) txn.TypedStep[*Violin] {
-	return rkcyimpl.NewStep(ViolinConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Violin { return new(Violin) })
+	return rkcyimpl.NewStep(ViolinConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Violin { return new(Violin) })
 }
 
 // ViolinUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -43,7 +43,7 @@ func ViolinEnsure(in *Violin) txn.TypedStep[*Violin] {
 
 // ViolinDelete returns a step that deletes the Violin with the given string. Its result is the deleted instance.
 func ViolinDelete(id string) txn.TypedStep[*Violin] {
-	return rkcyimpl.NewStep(ViolinConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Violin { return new(Violin) })
+	return rkcyimpl.NewStep(ViolinConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Violin { return new(Violin) })
 }
 
 // ViolinCalls calls the commands of Violin instances within a function.

@@ -26,7 +26,7 @@ func WalletCreate(in *Wallet) txn.TypedStep[*Wallet] {
 
 // WalletRead returns a step that reads the Wallet with the given wallet_id.
 func WalletRead(id string) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Wallet { return new(Wallet) })
 }
 
 // WalletUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -47,7 +47,7 @@ func WalletEnsure(in *Wallet) txn.TypedStep[*Wallet] {
 
 // WalletDelete returns a step that deletes the Wallet with the given wallet_id. Its result is the deleted instance.
 func WalletDelete(id string) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Wallet { return new(Wallet) })
 }
 
 // WalletDeposit returns a step that runs Deposit on the Wallet with the given wallet_id.
@@ -265,7 +265,7 @@ func HTTPLog2EntryCreate(in *HTTPLog2Entry) txn.TypedStep[*HTTPLog2Entry] {
 
 // HTTPLog2EntryRead returns a step that reads the HTTPLog2Entry with the given id.
 func HTTPLog2EntryRead(id string) txn.TypedStep[*HTTPLog2Entry] {
-	return rkcyimpl.NewStep(HTTPLog2EntryConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
+	return rkcyimpl.NewStep(HTTPLog2EntryConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
 }
 
 // HTTPLog2EntryUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -286,7 +286,7 @@ func HTTPLog2EntryEnsure(in *HTTPLog2Entry) txn.TypedStep[*HTTPLog2Entry] {
 
 // HTTPLog2EntryDelete returns a step that deletes the HTTPLog2Entry with the given id. Its result is the deleted instance.
 func HTTPLog2EntryDelete(id string) txn.TypedStep[*HTTPLog2Entry] {
-	return rkcyimpl.NewStep(HTTPLog2EntryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
+	return rkcyimpl.NewStep(HTTPLog2EntryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
 }
 
 // HTTPLog2EntryCalls calls the commands of HTTPLog2Entry instances within a function.

@@ -22,7 +22,7 @@ func ShelfCreate(in *Shelf) txn.TypedStep[*Shelf] {
 
 // ShelfRead returns a step that reads the Shelf with the given id.
 func ShelfRead(id string) txn.TypedStep[*Shelf] {
-	return rkcyimpl.NewStep(ShelfConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Shelf { return new(Shelf) })
+	return rkcyimpl.NewStep(ShelfConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Shelf { return new(Shelf) })
 }
 
 // ShelfUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -43,7 +43,7 @@ func ShelfEnsure(in *Shelf) txn.TypedStep[*Shelf] {
 
 // ShelfDelete returns a step that deletes the Shelf with the given id. Its result is the deleted instance.
 func ShelfDelete(id string) txn.TypedStep[*Shelf] {
-	return rkcyimpl.NewStep(ShelfConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Shelf { return new(Shelf) })
+	return rkcyimpl.NewStep(ShelfConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Shelf { return new(Shelf) })
 }
 
 // ShelfHas returns a step that runs Has on the Shelf with the given id.

@@ -27,7 +27,7 @@ func RealmCreate(in *Realm) txn.TypedStep[*Realm] {
 
 // RealmRead returns a step that reads the Realm with the given id.
 func RealmRead(id string) txn.TypedStep[*Realm] {
-	return rkcyimpl.NewStep(RealmConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Realm { return new(Realm) })
+	return rkcyimpl.NewStep(RealmConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Realm { return new(Realm) })
 }
 
 // RealmUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -48,7 +48,7 @@ func RealmEnsure(in *Realm) txn.TypedStep[*Realm] {
 
 // RealmDelete returns a step that deletes the Realm with the given id. Its result is the deleted instance.
 func RealmDelete(id string) txn.TypedStep[*Realm] {
-	return rkcyimpl.NewStep(RealmConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Realm { return new(Realm) })
+	return rkcyimpl.NewStep(RealmConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Realm { return new(Realm) })
 }
 
 // RealmCalls calls the commands of Realm instances within a function.
@@ -213,7 +213,7 @@ func PurseCreate(in *Purse) txn.TypedStep[*Purse] {
 
 // PurseRead returns a step that reads the Purse with the given id.
 func PurseRead(id PurseKey) txn.TypedStep[*Purse] {
-	return rkcyimpl.NewStep(PurseConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Purse { return new(Purse) })
+	return rkcyimpl.NewStep(PurseConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Purse { return new(Purse) })
 }
 
 // PurseUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -234,7 +234,7 @@ func PurseEnsure(in *Purse) txn.TypedStep[*Purse] {
 
 // PurseDelete returns a step that deletes the Purse with the given id. Its result is the deleted instance.
 func PurseDelete(id PurseKey) txn.TypedStep[*Purse] {
-	return rkcyimpl.NewStep(PurseConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Purse { return new(Purse) })
+	return rkcyimpl.NewStep(PurseConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Purse { return new(Purse) })
 }
 
 // PurseCalls calls the commands of Purse instances within a function.
@@ -306,7 +306,7 @@ var index_purse_by_gold = column.NewIndex(new(Purse), 0)
 func (c PurseCalls) ByGold(realm string) concern.Range[PurseKey, *Purse, int64] {
 	return rkcyimpl.NewRange[int64](c.tx, rkcyimpl.Source[PurseKey, *Purse]{
 		Concern: PurseConcern, Index: "purse_by_gold", Read: func(key string) txn.TypedStep[*Purse] {
-			return rkcyimpl.NewStep(PurseConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Purse { return new(Purse) })
+			return rkcyimpl.NewStep(PurseConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Purse { return new(Purse) })
 		}, KeyOf: (*Purse).GetId, Sorter: index_purse_by_gold, Parse: ParsePurseKey,
 	}, index_purse_by_gold.ValueOf(realm))
 }
@@ -317,7 +317,7 @@ var index_purse_by_owner = column.NewIndex(new(Purse), 1)
 func (c PurseCalls) ByOwner(owner string, realm string) concern.Range[PurseKey, *Purse, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[PurseKey, *Purse]{
 		Concern: PurseConcern, Index: "purse_by_owner", Read: func(key string) txn.TypedStep[*Purse] {
-			return rkcyimpl.NewStep(PurseConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Purse { return new(Purse) })
+			return rkcyimpl.NewStep(PurseConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Purse { return new(Purse) })
 		}, KeyOf: (*Purse).GetId, Sorter: index_purse_by_owner, Parse: ParsePurseKey,
 	}, index_purse_by_owner.ValueOf(owner, realm))
 }
@@ -329,7 +329,7 @@ var index_purse_by_sponsor = column.NewIndex(new(Purse), 2)
 func (c PurseCalls) BySponsor(sponsor string) concern.Range[PurseKey, *Purse, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[PurseKey, *Purse]{
 		Concern: PurseConcern, Index: "purse_by_sponsor", Read: func(key string) txn.TypedStep[*Purse] {
-			return rkcyimpl.NewStep(PurseConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Purse { return new(Purse) })
+			return rkcyimpl.NewStep(PurseConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Purse { return new(Purse) })
 		}, KeyOf: (*Purse).GetId, Sorter: index_purse_by_sponsor, Parse: ParsePurseKey,
 	}, index_purse_by_sponsor.ValueOf(sponsor))
 }
@@ -337,7 +337,7 @@ func (c PurseCalls) BySponsor(sponsor string) concern.Range[PurseKey, *Purse, st
 // ReadByEmail reads the Purse that has the given email. If there is none, the error has errcode.NotFound.
 func (c PurseCalls) ReadByEmail(value string) (*Purse, error) {
 	return rkcyimpl.Lookup(c.tx, "purse_email", value, func(key string) txn.TypedStep[*Purse] {
-		return rkcyimpl.NewStep(PurseConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Purse { return new(Purse) })
+		return rkcyimpl.NewStep(PurseConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Purse { return new(Purse) })
 	}, func(m proto.Message) string { return m.(*Purse).GetEmail() })
 }
 
@@ -471,7 +471,7 @@ func GuildCreate(in *Guild) txn.TypedStep[*Guild] {
 
 // GuildRead returns a step that reads the Guild with the given id.
 func GuildRead(id GuildKey) txn.TypedStep[*Guild] {
-	return rkcyimpl.NewStep(GuildConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Guild { return new(Guild) })
+	return rkcyimpl.NewStep(GuildConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Guild { return new(Guild) })
 }
 
 // GuildUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -492,7 +492,7 @@ func GuildEnsure(in *Guild) txn.TypedStep[*Guild] {
 
 // GuildDelete returns a step that deletes the Guild with the given id. Its result is the deleted instance.
 func GuildDelete(id GuildKey) txn.TypedStep[*Guild] {
-	return rkcyimpl.NewStep(GuildConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Guild { return new(Guild) })
+	return rkcyimpl.NewStep(GuildConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Guild { return new(Guild) })
 }
 
 // GuildCalls calls the commands of Guild instances within a function.

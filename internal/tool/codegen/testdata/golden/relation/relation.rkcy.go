@@ -22,7 +22,7 @@ func CompanyCreate(in *Company) txn.TypedStep[*Company] {
 
 // CompanyRead returns a step that reads the Company with the given id.
 func CompanyRead(id string) txn.TypedStep[*Company] {
-	return rkcyimpl.NewStep(CompanyConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Company { return new(Company) })
+	return rkcyimpl.NewStep(CompanyConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Company { return new(Company) })
 }
 
 // CompanyUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -43,7 +43,7 @@ func CompanyEnsure(in *Company) txn.TypedStep[*Company] {
 
 // CompanyDelete returns a step that deletes the Company with the given id. Its result is the deleted instance.
 func CompanyDelete(id string) txn.TypedStep[*Company] {
-	return rkcyimpl.NewStep(CompanyConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Company { return new(Company) })
+	return rkcyimpl.NewStep(CompanyConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Company { return new(Company) })
 }
 
 // CompanyCalls calls the commands of Company instances within a function.
@@ -216,7 +216,7 @@ func EmployeeCreate(in *Employee) txn.TypedStep[*Employee] {
 
 // EmployeeRead returns a step that reads the Employee with the given id.
 func EmployeeRead(id string) txn.TypedStep[*Employee] {
-	return rkcyimpl.NewStep(EmployeeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Employee { return new(Employee) })
+	return rkcyimpl.NewStep(EmployeeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Employee { return new(Employee) })
 }
 
 // EmployeeUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -237,7 +237,7 @@ func EmployeeEnsure(in *Employee) txn.TypedStep[*Employee] {
 
 // EmployeeDelete returns a step that deletes the Employee with the given id. Its result is the deleted instance.
 func EmployeeDelete(id string) txn.TypedStep[*Employee] {
-	return rkcyimpl.NewStep(EmployeeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Employee { return new(Employee) })
+	return rkcyimpl.NewStep(EmployeeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Employee { return new(Employee) })
 }
 
 // EmployeeCalls calls the commands of Employee instances within a function.
@@ -405,7 +405,7 @@ func SubsidiaryCreate(in *Subsidiary) txn.TypedStep[*Subsidiary] {
 
 // SubsidiaryRead returns a step that reads the Subsidiary with the given id.
 func SubsidiaryRead(id string) txn.TypedStep[*Subsidiary] {
-	return rkcyimpl.NewStep(SubsidiaryConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Subsidiary { return new(Subsidiary) })
+	return rkcyimpl.NewStep(SubsidiaryConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Subsidiary { return new(Subsidiary) })
 }
 
 // SubsidiaryUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -426,7 +426,7 @@ func SubsidiaryEnsure(in *Subsidiary) txn.TypedStep[*Subsidiary] {
 
 // SubsidiaryDelete returns a step that deletes the Subsidiary with the given id. Its result is the deleted instance.
 func SubsidiaryDelete(id string) txn.TypedStep[*Subsidiary] {
-	return rkcyimpl.NewStep(SubsidiaryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Subsidiary { return new(Subsidiary) })
+	return rkcyimpl.NewStep(SubsidiaryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Subsidiary { return new(Subsidiary) })
 }
 
 // SubsidiaryCalls calls the commands of Subsidiary instances within a function.

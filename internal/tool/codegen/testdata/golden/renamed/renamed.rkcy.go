@@ -22,7 +22,7 @@ func UserCreate(in *User) txn.TypedStep[*User] {
 
 // UserRead returns a step that reads the User with the given order.
 func UserRead(id string) txn.TypedStep[*User] {
-	return rkcyimpl.NewStep(UserConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *User { return new(User) })
+	return rkcyimpl.NewStep(UserConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *User { return new(User) })
 }
 
 // UserUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -43,7 +43,7 @@ func UserEnsure(in *User) txn.TypedStep[*User] {
 
 // UserDelete returns a step that deletes the User with the given order. Its result is the deleted instance.
 func UserDelete(id string) txn.TypedStep[*User] {
-	return rkcyimpl.NewStep(UserConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *User { return new(User) })
+	return rkcyimpl.NewStep(UserConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *User { return new(User) })
 }
 
 // UserCalls calls the commands of User instances within a function.
@@ -182,7 +182,7 @@ func ThingCreate(in *Thing) txn.TypedStep[*Thing] {
 
 // ThingRead returns a step that reads the Thing with the given id.
 func ThingRead(id string) txn.TypedStep[*Thing] {
-	return rkcyimpl.NewStep(ThingConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Thing { return new(Thing) })
+	return rkcyimpl.NewStep(ThingConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Thing { return new(Thing) })
 }
 
 // ThingUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -203,7 +203,7 @@ func ThingEnsure(in *Thing) txn.TypedStep[*Thing] {
 
 // ThingDelete returns a step that deletes the Thing with the given id. Its result is the deleted instance.
 func ThingDelete(id string) txn.TypedStep[*Thing] {
-	return rkcyimpl.NewStep(ThingConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Thing { return new(Thing) })
+	return rkcyimpl.NewStep(ThingConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Thing { return new(Thing) })
 }
 
 // ThingCalls calls the commands of Thing instances within a function.

@@ -23,7 +23,7 @@ func StockCreate(in *Stock) txn.TypedStep[*Stock] {
 
 // StockRead returns a step that reads the Stock with the given id.
 func StockRead(id string) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Stock { return new(Stock) })
 }
 
 // StockUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -44,7 +44,7 @@ func StockEnsure(in *Stock) txn.TypedStep[*Stock] {
 
 // StockDelete returns a step that deletes the Stock with the given id. Its result is the deleted instance.
 func StockDelete(id string) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Stock { return new(Stock) })
 }
 
 // StockTake returns a step that runs Take on the Stock with the given id.

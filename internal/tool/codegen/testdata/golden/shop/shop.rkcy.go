@@ -52,7 +52,7 @@ func StockCreate(in *Stock) txn.TypedStep[*Stock] {
 
 // StockRead returns a step that reads the Stock with the given id.
 func StockRead(id StockKey) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Stock { return new(Stock) })
 }
 
 // StockUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -73,7 +73,7 @@ func StockEnsure(in *Stock) txn.TypedStep[*Stock] {
 
 // StockDelete returns a step that deletes the Stock with the given id. Its result is the deleted instance.
 func StockDelete(id StockKey) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Stock { return new(Stock) })
 }
 
 // StockTake returns a step that runs Take on the Stock with the given id.
@@ -270,7 +270,7 @@ func WalletCreate(in *Wallet) txn.TypedStep[*Wallet] {
 
 // WalletRead returns a step that reads the Wallet with the given id.
 func WalletRead(id WalletKey) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Wallet { return new(Wallet) })
 }
 
 // WalletUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -291,7 +291,7 @@ func WalletEnsure(in *Wallet) txn.TypedStep[*Wallet] {
 
 // WalletDelete returns a step that deletes the Wallet with the given id. Its result is the deleted instance.
 func WalletDelete(id WalletKey) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Wallet { return new(Wallet) })
 }
 
 // WalletPay returns a step that runs Pay on the Wallet with the given id.

@@ -106,7 +106,7 @@ func (*tellerEdge) stepRead(in *Key) (none txn.TypedStep[*account.Account], _ er
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(account.AccountConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *account.Account { return new(account.Account) }).AsCaller(), nil
+	return rkcyimpl.NewStep(account.AccountConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *account.Account { return new(account.Account) }).AsCaller(), nil
 }
 
 func (s *tellerEdge) Update(ctx context.Context, in *UpdateRequest) (*account.Account, error) {
@@ -132,7 +132,7 @@ func (*tellerEdge) stepDelete(in *account.Account) (none txn.TypedStep[*account.
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(account.AccountConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *account.Account { return new(account.Account) }).AsCaller(), nil
+	return rkcyimpl.NewStep(account.AccountConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *account.Account { return new(account.Account) }).AsCaller(), nil
 }
 
 func (s *tellerEdge) CreateSeat(ctx context.Context, in *existing.Seat) (*existing.Seat, error) {

@@ -29,7 +29,7 @@ func AccountCreate(in *Account) txn.TypedStep[*Account] {
 
 // AccountRead returns a step that reads the Account with the given id.
 func AccountRead(id string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Account { return new(Account) })
 }
 
 // AccountUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -50,7 +50,7 @@ func AccountEnsure(in *Account) txn.TypedStep[*Account] {
 
 // AccountDelete returns a step that deletes the Account with the given id. Its result is the deleted instance.
 func AccountDelete(id string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Account { return new(Account) })
 }
 
 // AccountAdd returns a step that runs Add on the Account with the given id.
@@ -241,7 +241,7 @@ func WalletCreate(in *Wallet) txn.TypedStep[*Wallet] {
 
 // WalletRead returns a step that reads the Wallet with the given id.
 func WalletRead(id WalletKey) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Wallet { return new(Wallet) })
 }
 
 // WalletUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -262,7 +262,7 @@ func WalletEnsure(in *Wallet) txn.TypedStep[*Wallet] {
 
 // WalletDelete returns a step that deletes the Wallet with the given id. Its result is the deleted instance.
 func WalletDelete(id WalletKey) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Wallet { return new(Wallet) })
 }
 
 // WalletAdd returns a step that runs Add on the Wallet with the given id.

@@ -26,7 +26,7 @@ func CounterCreate(in *Counter) txn.TypedStep[*Counter] {
 
 // CounterRead returns a step that reads the Counter with the given id.
 func CounterRead(id string) txn.TypedStep[*Counter] {
-	return rkcyimpl.NewStep(CounterConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Counter { return new(Counter) })
+	return rkcyimpl.NewStep(CounterConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Counter { return new(Counter) })
 }
 
 // CounterUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -47,7 +47,7 @@ func CounterEnsure(in *Counter) txn.TypedStep[*Counter] {
 
 // CounterDelete returns a step that deletes the Counter with the given id. Its result is the deleted instance.
 func CounterDelete(id string) txn.TypedStep[*Counter] {
-	return rkcyimpl.NewStep(CounterConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Counter { return new(Counter) })
+	return rkcyimpl.NewStep(CounterConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Counter { return new(Counter) })
 }
 
 // CounterAdd returns a step that runs Add on the Counter with the given id.
@@ -210,7 +210,7 @@ func InvoiceCreate(in *Invoice) txn.TypedStep[*Invoice] {
 
 // InvoiceRead returns a step that reads the Invoice with the given id.
 func InvoiceRead(id string) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Invoice { return new(Invoice) })
+	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Invoice { return new(Invoice) })
 }
 
 // InvoiceUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -231,7 +231,7 @@ func InvoiceEnsure(in *Invoice) txn.TypedStep[*Invoice] {
 
 // InvoiceDelete returns a step that deletes the Invoice with the given id. Its result is the deleted instance.
 func InvoiceDelete(id string) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Invoice { return new(Invoice) })
+	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Invoice { return new(Invoice) })
 }
 
 // InvoiceCalls calls the commands of Invoice instances within a function.
@@ -367,7 +367,7 @@ func ProductCreate(in *Product) txn.TypedStep[*Product] {
 
 // ProductRead returns a step that reads the Product with the given id.
 func ProductRead(id string) txn.TypedStep[*Product] {
-	return rkcyimpl.NewStep(ProductConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Product { return new(Product) })
+	return rkcyimpl.NewStep(ProductConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Product { return new(Product) })
 }
 
 // ProductUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -388,7 +388,7 @@ func ProductEnsure(in *Product) txn.TypedStep[*Product] {
 
 // ProductDelete returns a step that deletes the Product with the given id. Its result is the deleted instance.
 func ProductDelete(id string) txn.TypedStep[*Product] {
-	return rkcyimpl.NewStep(ProductConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Product { return new(Product) })
+	return rkcyimpl.NewStep(ProductConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Product { return new(Product) })
 }
 
 // ProductCalls calls the commands of Product instances within a function.
@@ -523,7 +523,7 @@ func ArticleCreate(in *Article) txn.TypedStep[*Article] {
 
 // ArticleRead returns a step that reads the Article with the given id.
 func ArticleRead(id string) txn.TypedStep[*Article] {
-	return rkcyimpl.NewStep(ArticleConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Article { return new(Article) })
+	return rkcyimpl.NewStep(ArticleConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Article { return new(Article) })
 }
 
 // ArticleUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -544,7 +544,7 @@ func ArticleEnsure(in *Article) txn.TypedStep[*Article] {
 
 // ArticleDelete returns a step that deletes the Article with the given id. Its result is the deleted instance.
 func ArticleDelete(id string) txn.TypedStep[*Article] {
-	return rkcyimpl.NewStep(ArticleConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Article { return new(Article) })
+	return rkcyimpl.NewStep(ArticleConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Article { return new(Article) })
 }
 
 // ArticleView returns a step that runs View on the Article with the given id.
@@ -706,7 +706,7 @@ func ScoreCreate(in *Score) txn.TypedStep[*Score] {
 
 // ScoreRead returns a step that reads the Score with the given id.
 func ScoreRead(id string) txn.TypedStep[*Score] {
-	return rkcyimpl.NewStep(ScoreConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Score { return new(Score) })
+	return rkcyimpl.NewStep(ScoreConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Score { return new(Score) })
 }
 
 // ScoreUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -727,7 +727,7 @@ func ScoreEnsure(in *Score) txn.TypedStep[*Score] {
 
 // ScoreDelete returns a step that deletes the Score with the given id. Its result is the deleted instance.
 func ScoreDelete(id string) txn.TypedStep[*Score] {
-	return rkcyimpl.NewStep(ScoreConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Score { return new(Score) })
+	return rkcyimpl.NewStep(ScoreConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Score { return new(Score) })
 }
 
 // ScoreCalls calls the commands of Score instances within a function.
@@ -907,7 +907,7 @@ func MemberCreate(in *Member) txn.TypedStep[*Member] {
 
 // MemberRead returns a step that reads the Member with the given id.
 func MemberRead(id MemberKey) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Member { return new(Member) })
+	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
 }
 
 // MemberUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -928,7 +928,7 @@ func MemberEnsure(in *Member) txn.TypedStep[*Member] {
 
 // MemberDelete returns a step that deletes the Member with the given id. Its result is the deleted instance.
 func MemberDelete(id MemberKey) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Member { return new(Member) })
+	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
 }
 
 // MemberCalls calls the commands of Member instances within a function.
@@ -1076,7 +1076,7 @@ func NoticeCreate(in *Notice) txn.TypedStep[*Notice] {
 
 // NoticeRead returns a step that reads the Notice with the given id.
 func NoticeRead(id string) txn.TypedStep[*Notice] {
-	return rkcyimpl.NewStep(NoticeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Notice { return new(Notice) })
+	return rkcyimpl.NewStep(NoticeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Notice { return new(Notice) })
 }
 
 // NoticeUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -1097,7 +1097,7 @@ func NoticeEnsure(in *Notice) txn.TypedStep[*Notice] {
 
 // NoticeDelete returns a step that deletes the Notice with the given id. Its result is the deleted instance.
 func NoticeDelete(id string) txn.TypedStep[*Notice] {
-	return rkcyimpl.NewStep(NoticeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Notice { return new(Notice) })
+	return rkcyimpl.NewStep(NoticeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Notice { return new(Notice) })
 }
 
 // NoticeCalls calls the commands of Notice instances within a function.
@@ -1362,7 +1362,7 @@ func (*costsEdge) stepReadCounter(in *Key) (none txn.TypedStep[*Counter], _ erro
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(CounterConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Counter { return new(Counter) }).AsCaller(), nil
+	return rkcyimpl.NewStep(CounterConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Counter { return new(Counter) }).AsCaller(), nil
 }
 
 func (s *costsEdge) ReadInvoice(ctx context.Context, in *Key) (*Invoice, error) {
@@ -1373,7 +1373,7 @@ func (*costsEdge) stepReadInvoice(in *Key) (none txn.TypedStep[*Invoice], _ erro
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Invoice { return new(Invoice) }).AsCaller(), nil
+	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Invoice { return new(Invoice) }).AsCaller(), nil
 }
 
 func (s *costsEdge) CreateArticle(ctx context.Context, in *Article) (*Article, error) {

@@ -28,7 +28,7 @@ func EventCreate(in *Event) txn.TypedStep[*Event] {
 
 // EventRead returns a step that reads the Event with the given id.
 func EventRead(id string) txn.TypedStep[*Event] {
-	return rkcyimpl.NewStep(EventConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Event { return new(Event) })
+	return rkcyimpl.NewStep(EventConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Event { return new(Event) })
 }
 
 // EventUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -49,7 +49,7 @@ func EventEnsure(in *Event) txn.TypedStep[*Event] {
 
 // EventDelete returns a step that deletes the Event with the given id. Its result is the deleted instance.
 func EventDelete(id string) txn.TypedStep[*Event] {
-	return rkcyimpl.NewStep(EventConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Event { return new(Event) })
+	return rkcyimpl.NewStep(EventConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Event { return new(Event) })
 }
 
 // EventCalls calls the commands of Event instances within a function.
@@ -187,7 +187,7 @@ func SectionCreate(in *Section) txn.TypedStep[*Section] {
 
 // SectionRead returns a step that reads the Section with the given id.
 func SectionRead(id string) txn.TypedStep[*Section] {
-	return rkcyimpl.NewStep(SectionConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Section { return new(Section) })
+	return rkcyimpl.NewStep(SectionConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Section { return new(Section) })
 }
 
 // SectionUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -208,7 +208,7 @@ func SectionEnsure(in *Section) txn.TypedStep[*Section] {
 
 // SectionDelete returns a step that deletes the Section with the given id. Its result is the deleted instance.
 func SectionDelete(id string) txn.TypedStep[*Section] {
-	return rkcyimpl.NewStep(SectionConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Section { return new(Section) })
+	return rkcyimpl.NewStep(SectionConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Section { return new(Section) })
 }
 
 // SectionAddFree returns a step that runs AddFree on the Section with the given id.
@@ -394,7 +394,7 @@ func RowCreate(in *Row) txn.TypedStep[*Row] {
 
 // RowRead returns a step that reads the Row with the given id.
 func RowRead(id string) txn.TypedStep[*Row] {
-	return rkcyimpl.NewStep(RowConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Row { return new(Row) })
+	return rkcyimpl.NewStep(RowConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Row { return new(Row) })
 }
 
 // RowUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -415,7 +415,7 @@ func RowEnsure(in *Row) txn.TypedStep[*Row] {
 
 // RowDelete returns a step that deletes the Row with the given id. Its result is the deleted instance.
 func RowDelete(id string) txn.TypedStep[*Row] {
-	return rkcyimpl.NewStep(RowConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Row { return new(Row) })
+	return rkcyimpl.NewStep(RowConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Row { return new(Row) })
 }
 
 // RowTake returns a step that runs Take on the Row with the given id.
@@ -613,7 +613,7 @@ func SeatCreate(in *Seat) txn.TypedStep[*Seat] {
 
 // SeatRead returns a step that reads the Seat with the given id.
 func SeatRead(id string) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Seat { return new(Seat) })
 }
 
 // SeatUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -634,7 +634,7 @@ func SeatEnsure(in *Seat) txn.TypedStep[*Seat] {
 
 // SeatDelete returns a step that deletes the Seat with the given id. Its result is the deleted instance.
 func SeatDelete(id string) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Seat { return new(Seat) })
 }
 
 // SeatCalls calls the commands of Seat instances within a function.
@@ -773,7 +773,7 @@ func OrderCreate(in *Order) txn.TypedStep[*Order] {
 
 // OrderRead returns a step that reads the Order with the given id.
 func OrderRead(id string) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Order { return new(Order) })
 }
 
 // OrderUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -794,7 +794,7 @@ func OrderEnsure(in *Order) txn.TypedStep[*Order] {
 
 // OrderDelete returns a step that deletes the Order with the given id. Its result is the deleted instance.
 func OrderDelete(id string) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Order { return new(Order) })
 }
 
 // OrderClaim returns a step that runs Claim on the Order with the given id.
@@ -1047,7 +1047,7 @@ func WaiterCreate(in *Waiter) txn.TypedStep[*Waiter] {
 
 // WaiterRead returns a step that reads the Waiter with the given id.
 func WaiterRead(id string) txn.TypedStep[*Waiter] {
-	return rkcyimpl.NewStep(WaiterConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Waiter { return new(Waiter) })
+	return rkcyimpl.NewStep(WaiterConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Waiter { return new(Waiter) })
 }
 
 // WaiterUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -1068,7 +1068,7 @@ func WaiterEnsure(in *Waiter) txn.TypedStep[*Waiter] {
 
 // WaiterDelete returns a step that deletes the Waiter with the given id. Its result is the deleted instance.
 func WaiterDelete(id string) txn.TypedStep[*Waiter] {
-	return rkcyimpl.NewStep(WaiterConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Waiter { return new(Waiter) })
+	return rkcyimpl.NewStep(WaiterConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Waiter { return new(Waiter) })
 }
 
 // WaiterCalls calls the commands of Waiter instances within a function.
@@ -1224,7 +1224,7 @@ func TicketCreate(in *Ticket) txn.TypedStep[*Ticket] {
 
 // TicketRead returns a step that reads the Ticket with the given id.
 func TicketRead(id string) txn.TypedStep[*Ticket] {
-	return rkcyimpl.NewStep(TicketConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Ticket { return new(Ticket) })
+	return rkcyimpl.NewStep(TicketConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Ticket { return new(Ticket) })
 }
 
 // TicketUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -1245,7 +1245,7 @@ func TicketEnsure(in *Ticket) txn.TypedStep[*Ticket] {
 
 // TicketDelete returns a step that deletes the Ticket with the given id. Its result is the deleted instance.
 func TicketDelete(id string) txn.TypedStep[*Ticket] {
-	return rkcyimpl.NewStep(TicketConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Ticket { return new(Ticket) })
+	return rkcyimpl.NewStep(TicketConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Ticket { return new(Ticket) })
 }
 
 // TicketCalls calls the commands of Ticket instances within a function.

@@ -31,7 +31,7 @@ func UserAccountCreate(in *UserAccount) txn.TypedStep[*UserAccount] {
 
 // UserAccountRead returns a step that reads the UserAccount with the given id.
 func UserAccountRead(id string) txn.TypedStep[*UserAccount] {
-	return rkcyimpl.NewStep(UserAccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *UserAccount { return new(UserAccount) })
+	return rkcyimpl.NewStep(UserAccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *UserAccount { return new(UserAccount) })
 }
 
 // UserAccountUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -52,7 +52,7 @@ func UserAccountEnsure(in *UserAccount) txn.TypedStep[*UserAccount] {
 
 // UserAccountDelete returns a step that deletes the UserAccount with the given id. Its result is the deleted instance.
 func UserAccountDelete(id string) txn.TypedStep[*UserAccount] {
-	return rkcyimpl.NewStep(UserAccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *UserAccount { return new(UserAccount) })
+	return rkcyimpl.NewStep(UserAccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *UserAccount { return new(UserAccount) })
 }
 
 // UserAccountCalls calls the commands of UserAccount instances within a function.
@@ -234,7 +234,7 @@ func IdentityOwnerCreate(in *IdentityOwner) txn.TypedStep[*IdentityOwner] {
 
 // IdentityOwnerRead returns a step that reads the IdentityOwner with the given id.
 func IdentityOwnerRead(id string) txn.TypedStep[*IdentityOwner] {
-	return rkcyimpl.NewStep(IdentityOwnerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *IdentityOwner { return new(IdentityOwner) })
+	return rkcyimpl.NewStep(IdentityOwnerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *IdentityOwner { return new(IdentityOwner) })
 }
 
 // IdentityOwnerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -255,7 +255,7 @@ func IdentityOwnerEnsure(in *IdentityOwner) txn.TypedStep[*IdentityOwner] {
 
 // IdentityOwnerDelete returns a step that deletes the IdentityOwner with the given id. Its result is the deleted instance.
 func IdentityOwnerDelete(id string) txn.TypedStep[*IdentityOwner] {
-	return rkcyimpl.NewStep(IdentityOwnerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *IdentityOwner { return new(IdentityOwner) })
+	return rkcyimpl.NewStep(IdentityOwnerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *IdentityOwner { return new(IdentityOwner) })
 }
 
 // IdentityOwnerCalls calls the commands of IdentityOwner instances within a function.
@@ -395,7 +395,7 @@ func MailboxCreate(in *Mailbox) txn.TypedStep[*Mailbox] {
 
 // MailboxRead returns a step that reads the Mailbox with the given id.
 func MailboxRead(id string) txn.TypedStep[*Mailbox] {
-	return rkcyimpl.NewStep(MailboxConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Mailbox { return new(Mailbox) })
+	return rkcyimpl.NewStep(MailboxConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Mailbox { return new(Mailbox) })
 }
 
 // MailboxUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -416,7 +416,7 @@ func MailboxEnsure(in *Mailbox) txn.TypedStep[*Mailbox] {
 
 // MailboxDelete returns a step that deletes the Mailbox with the given id. Its result is the deleted instance.
 func MailboxDelete(id string) txn.TypedStep[*Mailbox] {
-	return rkcyimpl.NewStep(MailboxConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Mailbox { return new(Mailbox) })
+	return rkcyimpl.NewStep(MailboxConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Mailbox { return new(Mailbox) })
 }
 
 // MailboxCalls calls the commands of Mailbox instances within a function.
@@ -556,7 +556,7 @@ func RevocationPageCreate(in *RevocationPage) txn.TypedStep[*RevocationPage] {
 
 // RevocationPageRead returns a step that reads the RevocationPage with the given id.
 func RevocationPageRead(id string) txn.TypedStep[*RevocationPage] {
-	return rkcyimpl.NewStep(RevocationPageConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *RevocationPage { return new(RevocationPage) })
+	return rkcyimpl.NewStep(RevocationPageConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *RevocationPage { return new(RevocationPage) })
 }
 
 // RevocationPageUpdate returns a step that copies the fields named by paths from in. At least one path is required;
@@ -577,7 +577,7 @@ func RevocationPageEnsure(in *RevocationPage) txn.TypedStep[*RevocationPage] {
 
 // RevocationPageDelete returns a step that deletes the RevocationPage with the given id. Its result is the deleted instance.
 func RevocationPageDelete(id string) txn.TypedStep[*RevocationPage] {
-	return rkcyimpl.NewStep(RevocationPageConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *RevocationPage { return new(RevocationPage) })
+	return rkcyimpl.NewStep(RevocationPageConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *RevocationPage { return new(RevocationPage) })
 }
 
 // RevocationPageCalls calls the commands of RevocationPage instances within a function.
