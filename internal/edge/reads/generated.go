@@ -13,7 +13,7 @@ import (
 )
 
 // ReadDirectly is a dispatch.DirectReader. Whether it serves a step depends only on the request, and it has one error for missing
-// and hidden instances. See docs/design/reads.md#generated-reads.
+// and hidden instances. See docs/design/reads.md#applying-the-rule.
 func (s *Service) ReadDirectly(ctx context.Context, step txn.Step) (_ txn.Result, served bool, _ error) {
 	rule := s.cfg.Rules.Concern(step.Concern)
 	if s.cfg.Types[step.Concern] == "" || txnlimit.CheckKey(step.Key) != nil || rule.CheckKey(step.Key) != nil {

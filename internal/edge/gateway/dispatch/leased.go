@@ -9,7 +9,7 @@ import (
 )
 
 // A DirectReader returns the outcome that the built-in read in step would have for the caller in ctx. If served is false,
-// its transaction has to run. See docs/design/reads.md#generated-reads.
+// its transaction has to run. See docs/design/reads.md#applying-the-rule.
 type DirectReader func(ctx context.Context, step txn.Step) (_ txn.Result, served bool, _ error)
 
 // directReaderOf returns the DirectReader that a method tries before its transaction, or nil.
