@@ -18,7 +18,9 @@ type keptFunctions struct {
 }
 
 type keptFunction struct {
-	// visit is the saga's visit when the function was suspended. A restart replaces the visit, but keeps its field Saga.
+	// saga is the identity that driver.Sequencer.Progress returns.
+	saga any
+	// visit is the saga's visit when the function was suspended.
 	visit    *rkcyv1.Visit
 	function *txnfunc.Coroutine
 }
@@ -26,14 +28,15 @@ type keptFunction struct {
 // take returns the coroutine for the function of v's saga, which the caller must pass to run. It returns nil if the
 // function is to be replayed without one, which is cheaper while the saga is short.
 func (f *keptFunctions) take(v *rkcyv1.Visit) *txnfunc.Coroutine {
-	i := slices.IndexFunc(f.kept, func(k keptFunction) bool { return k.visit.GetSaga() == v.GetSaga() })
+	cfg := &f.runner.env.cfg
+	saga, steps := cfg.Sequencer.Progress(v)
+	i := slices.IndexFunc(f.kept, func(k keptFunction) bool { return k.saga == saga })
 	if i >= 0 {
 		function := f.kept[i].function
 		f.kept = slices.Delete(f.kept, i, i+1)
 		return function
 	}
-	cfg := &f.runner.env.cfg
-	if v.GetSaga().GetPosition() < cfg.keepAfter || cfg.StrictReplay || len(f.kept) == maxKeptFunctions {
+	if steps < cfg.keepAfter || cfg.StrictReplay || len(f.kept) == maxKeptFunctions {
 		return nil
 	}
 	return &txnfunc.Coroutine{}
@@ -53,7 +56,8 @@ func (f *keptFunctions) run(v *rkcyv1.Visit, function *txnfunc.Coroutine) txnfun
 	f.runner.endFunction(watch)
 	kept = function.IsSuspended()
 	if kept {
-		f.kept = append(f.kept, keptFunction{v, function})
+		saga, _ := cfg.Sequencer.Progress(v)
+		f.kept = append(f.kept, keptFunction{saga, v, function})
 	}
 	return out
 }

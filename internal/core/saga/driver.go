@@ -95,6 +95,11 @@ func (Driver) Replay(v *rkcyv1.Visit, functions txnfunc.Set, c *txnfunc.Coroutin
 	return c.RunSaga(functions, v)
 }
 
+// Progress implements driver.Sequencer. A restart replaces the visit, but keeps its field Saga.
+func (Driver) Progress(v *rkcyv1.Visit) (identity any, units uint32) {
+	return v.GetSaga(), v.GetSaga().GetPosition()
+}
+
 // Replayed implements driver.Sequencer.
 func (d Driver) Replayed(p driver.Partition, v *rkcyv1.Visit, out txnfunc.Outcome) driver.Next {
 	switch out.State {

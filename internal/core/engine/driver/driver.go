@@ -63,6 +63,9 @@ type Sequencer interface {
 	// outcome to Replayed, unless the function has panicked, has diverged or is invalid. c may have the function from the
 	// last Replay of v, and may be nil.
 	Replay(v *rkcyv1.Visit, functions txnfunc.Set, c *txnfunc.Coroutine) txnfunc.Outcome
+	// Progress returns the number of units that v has completed. Its identity is comparable, and is the same for every
+	// visit that continues v in memory, once Replay has been called.
+	Progress(v *rkcyv1.Visit) (identity any, units uint32)
 	Replayed(p Partition, v *rkcyv1.Visit, out txnfunc.Outcome) Next
 	// Returned is called with the result of a call; see Partition.StartCall.
 	Returned(p Partition, r *CallResult) Next
