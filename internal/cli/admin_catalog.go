@@ -199,7 +199,7 @@ func adminCommands() []adminCommand {
 			use: "platform show", mode: "audit", method: "PlatformService.ListAudit",
 			examples: []string{"", "--since 24h --json"}, timeout: short,
 			table: columns("TIME: time_ms, AUTHOR: author, ACTION: action, REASON: reason, SUBJECT: subject outcome"),
-			empty: "the audit log is empty",
+			empty: "no entry of the audit log matches",
 		},
 		{
 			use: "platform update", method: "PlatformService.UpdatePlatform",

@@ -125,6 +125,7 @@ func (o adminCommand) command(app node.Application, comments edgecmd.Comments) *
 	case !o.edge:
 		f.add(cmd, app, o.timeout)
 		f.addEdge(cmd)
+		edgecmd.AddCredentialFlags(cmd, edgeConfig(app))
 		hideInherited(cmd)
 	case len(path) == 1, o.mode == "": // it has no group to inherit these flags from, or a later mode would hide them
 		edgecmd.AddFlags(cmd, edgeConfig(app))

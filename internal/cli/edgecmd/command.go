@@ -106,7 +106,7 @@ func (o *options) add(cmd *cobra.Command, cfg Config) *secure {
 		cfg.env(), cfg.nearby(), cfg.DefaultAddr))
 	flags.BoolVar(&o.json, "json", false, "print the response or error as JSON")
 	flags.DurationVar(&o.timeout, "timeout", txnstate.DefaultTimeout, "how long to wait for the response")
-	s.add(cmd, cfg)
+	s.add(flags, cfg)
 	return s
 }
 

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
@@ -22,8 +23,12 @@ type secure struct {
 	tokenFile, keyFile        string
 }
 
-func (s *secure) add(cmd *cobra.Command, cfg Config) {
-	flags := cmd.PersistentFlags()
+// AddCredentialFlags adds the flags for TLS and credentials to a command that has its own flag --edge, and calls Ask.
+func AddCredentialFlags(cmd *cobra.Command, cfg Config) {
+	(&secure{}).add(cmd.Flags(), cfg.withDefaults())
+}
+
+func (s *secure) add(flags *pflag.FlagSet, cfg Config) {
 	flags.StringVar(&s.ca, "tls-ca", "",
 		"use TLS, and verify the edge's certificate with the CA certificates in this file; pass \""+systemCAs+
 			"\" to use the operating system's CA certificates (default: $"+cfg.variable("TLS_CA")+")")

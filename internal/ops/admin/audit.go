@@ -87,7 +87,8 @@ func (a *AuditLog) ListAudit(ctx context.Context, in *adminv1.ListAuditRequest) 
 
 // hasWords reports whether an entry contains all words of a text, in any case.
 func hasWords(e *adminv1.AuditEntry, words string) bool {
-	text := strings.ToLower(strings.Join([]string{e.GetId(), e.GetAuthor(), e.GetAction(), e.GetSubject(), e.GetReason(), e.GetOutcome()}, " "))
+	fields := []string{e.GetId(), e.GetAuthor(), e.GetAction(), e.GetSubject(), e.GetReason(), e.GetOutcome()}
+	text := strings.ToLower(strings.Join(fields, " "))
 	return !slices.ContainsFunc(strings.Fields(strings.ToLower(words)), func(word string) bool { return !strings.Contains(text, word) })
 }
 

@@ -265,7 +265,8 @@ var jsonPosition = regexp.MustCompile(`^proto:[ \x{a0}]|\(line \d+:\d+\):[ \x{a0
 
 // parseJSON accepts the field's standard JSON form.
 func (c *column) parseJSON(d draft, text string, _ bool) (protoreflect.Value, error) {
-	if !json.Valid([]byte(text)) {
+	isDatabaseArray := c.field.IsList() && strings.HasPrefix(text, "{") // PostgreSQL's {} is valid JSON, but no list
+	if !json.Valid([]byte(text)) || isDatabaseArray {
 		return noValue, errors.New(`write a list, a map or a message as JSON, such as ["a", "b"] or {"a": 1}`)
 	}
 	holder := c.holder(d)

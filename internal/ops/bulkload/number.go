@@ -17,7 +17,7 @@ import (
 var (
 	errRounded = errors.New("a spreadsheet has rounded this number, and dropped digits; " +
 		"format the column as text, restore the values from their source, and save the file again")
-	errNoNumber = errors.New("write a number such as 1234.5, without a unit or a currency, or leave the cell empty")
+	errNoNumber = errors.New("write a number such as 1234.5, without a unit or a currency")
 
 	scientific = regexp.MustCompile(`^-?\d(?:[.,](\d+))?[Ee]\+(\d\d+)$`)
 	// grouped matches the whole part of a number with separators, including India's 12,34,567.
@@ -158,7 +158,7 @@ func (s *cells) integer(text string) (string, error) {
 	n, err := parseNumber(text, s.DecimalMark)
 	switch {
 	case err != nil:
-		return "", errors.New("write a whole number such as 1234, or leave the cell empty")
+		return "", errors.New("write a whole number such as 1234")
 	case isRounded(text):
 		return "", errRounded
 	case n.exponent != "":
