@@ -96,7 +96,7 @@ func TestProcessThatStartsDuringCheckIsNotRemoved(t *testing.T) {
 	join(names.ProcessGroup(), "crashed")
 
 	p := &process{cfg: cfg, id: "self", versions: generation.NewTracker(), peers: peers.New(peers.Config{Off: true}, cfg.Logger)}
-	d := &failureDetector{process: p, admin: admin}
+	d := &failureDetector{process: p, admin: admin, names: names}
 	spared, _ := d.removeExpired(t.Context(), map[string]bool{"self": true}, nil) // as read before the successor started
 	if _, ok := spared["successor"]; !ok || !slices.Equal(processes(names.ProcessGroup()), []string{"successor"}) {
 		t.Errorf("spared %v, and the group has %v; want only the successor", spared, processes(names.ProcessGroup()))

@@ -70,12 +70,11 @@ func TestScansSeeNoPhantoms(t *testing.T) {
 		}
 		return sent.Key().Id, nil
 	}
-	if _, err := sendNext(0); err != nil { // loads the list of carrier 0
-		t.Fatal(err)
-	}
-
+	// The last ones fit in the last page of the carrier's list. Without a write guard, a new page would need the database.
+	const withoutDatabase = 8
+	sent := concurrently(t, n-withoutDatabase, sendNext)
 	p.StopStorage()
-	if sent := concurrently(t, n-1, sendNext); !slices.Equal(sent, upTo(n)[1:]) {
+	if sent = append(sent, concurrently(t, withoutDatabase, sendNext)...); !slices.Equal(sent, upTo(n)) {
 		t.Errorf("the shipments that were sent are %v", sent)
 	}
 	if _, err := sendNext(0); txn.CodeOf(err) != errcode.FailedPrecondition {

@@ -181,6 +181,7 @@ var bounds = map[string]*regexp.Regexp{
 	telemetry.LabelTarget:    regexp.MustCompile(`^main$`),
 	telemetry.LabelSeverity:  regexp.MustCompile(`^(critical|error|warning|info)$`),
 	telemetry.LabelSource:    regexp.MustCompile(`^wages$`),
+	telemetry.LabelCause:     regexp.MustCompile(`^(backlog|full|timeout)$`),
 	telemetry.LabelReason:    regexp.MustCompile(`^[a-z_]+$`),
 }
 
