@@ -93,7 +93,9 @@ func TestOneHistoryHasTheSameAnswersEverywhere(t *testing.T) {
 func checkVariety(t *testing.T, answers string) {
 	t.Helper()
 	t.Log(answers)
-	for _, want := range []string{"replayed=[true]", "not modified", "hashed=true", "PermissionDenied", "NotFound", "live: {", ownerMarker} {
+	for _, want := range []string{
+		"replayed=[true]", "not modified", "hashed=true", "PermissionDenied", "NotFound", "live: {", ownerMarker,
+	} {
 		if *historySeed == 1 && !strings.Contains(answers, want) {
 			t.Errorf("no answer has %q", want)
 		}

@@ -104,7 +104,8 @@ func TestDifferencesLeadToTheMaskedResponse(t *testing.T) {
 			e := changes[user]()
 			after, err := difference.Apply(shown[user], e.GetDifference())
 			if want := whole[user]().GetResponse().GetValue(); err != nil || !bytes.Equal(after, want) || proto.Size(e) > 200 {
-				t.Fatalf("change %d: %s has got %d bytes; want a small difference that leads to its response: %v", i, user, proto.Size(e), err)
+				t.Fatalf("change %d: %s has got %d bytes; want a small difference that leads to its response: %v",
+					i, user, proto.Size(e), err)
 			}
 			if bytes.Contains(after, []byte("cat")) || bytes.Contains(after, []byte("ann")) != (user == "ann" && i > 0) {
 				t.Errorf("change %d: %s sees the wrong holders", i, user)

@@ -30,7 +30,8 @@ func TestBrowserInstanceTable(t *testing.T) {
 	// The headings are compared with the cells below them, and ">" marks a column that is aligned to the right.
 	got := eval[string](p, `[...document.querySelectorAll('thead th')].map((th, i) => th.textContent +
 		([th, document.querySelector('tbody tr').cells[i]].every((e) => getComputedStyle(e).textAlign === 'right') ? '>' : '')).join(' ')`)
-	if want := "Key player_id fullname active currency.gold> currency.faction_0> currency.faction_1> currency.faction_2> owner"; got != want {
+	const want = "Key player_id fullname active currency.gold> currency.faction_0> currency.faction_1> currency.faction_2> owner"
+	if got != want {
 		t.Errorf("the columns are %q, want %q", got, want)
 	}
 	p.inspect("instances-newest")

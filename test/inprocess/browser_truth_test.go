@@ -139,7 +139,8 @@ func (p adminPage) revealsAndComparesMasks() {
 	p.stored(`{"id": "holder", "cards": [{"label": "a", "number": "4222"}, {"label": "b", "number": "5500", "uses": 1}]}`)
 	p.visit("#/instances/profile/holder/history")
 	p.has("tr.changed", "cards.0.number (masked) (masked, changed) cards.1.uses 0 1")
-	if page := eval[string](p.page, "document.body.innerHTML"); strings.Contains(page, "4222<") || strings.Contains(page, "cards.1.number") {
+	page := eval[string](p.page, "document.body.innerHTML")
+	if strings.Contains(page, "4222<") || strings.Contains(page, "cards.1.number") {
 		p.t.Errorf("the history shows a sensitive value, or one that has not changed: %s", page)
 	}
 	p.visit("#/platform/audit?search=reveal")
