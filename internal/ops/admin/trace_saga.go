@@ -49,7 +49,8 @@ func (t *tracer) otherChanges(writes map[instance][]write, failed bool) (out []*
 		}
 	}
 	slices.SortFunc(out, func(a, b *adminv1.TracedStep) int {
-		return cmp.Or(cmp.Compare(attempts[a], attempts[b]), cmp.Compare(a.GetConcern(), b.GetConcern()), cmp.Compare(a.GetKey(), b.GetKey()))
+		return cmp.Or(cmp.Compare(attempts[a], attempts[b]),
+			cmp.Compare(a.GetConcern(), b.GetConcern()), cmp.Compare(a.GetKey(), b.GetKey()))
 	})
 	return out
 }

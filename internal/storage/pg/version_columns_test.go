@@ -99,7 +99,7 @@ func TestVersionColumnsOfLargePartitionedRows(t *testing.T) {
 	}
 	var versions []uint64
 	for _, row := range page.Instances {
-		versions = append(versions, row.Instance.GetVersion())
+		versions = append(versions, row.GetVersion())
 	}
 	if want := []uint64{1, 9, 5}; !slices.Equal(versions, want) {
 		t.Errorf("the list has the versions %v, want %v", versions, want)

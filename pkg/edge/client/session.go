@@ -46,11 +46,12 @@ func (s *session) add(id string) {
 
 // Session returns the IDs of the client's most recent transactions, at most 64. Pass them to
 // another client's Join to let it list this client's writes.
-func (c *Client) Session() (ids []string) {
+func (c *Client) Session() []string {
 	s := &c.session
 	s.mu.Lock()
 	ring := slices.Concat(s.ids[s.next:], s.ids[:s.next])
 	s.mu.Unlock()
+	var ids []string
 	for _, id := range ring {
 		if id != "" && !slices.Contains(ids, id) {
 			ids = append(ids, id)
