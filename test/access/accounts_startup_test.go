@@ -18,7 +18,6 @@ func TestAccountsAreCheckedAtStartup(t *testing.T) {
 	authenticating := dispatch.Config{Authenticator: devtoken.New()}
 	for want, cfg := range map[string]server.Config{
 		"there is no key":              {Config: authenticating},
-		"set edge.auth.keys":           {DevelopmentDir: t.TempDir()},
 		"another issuer has that name": {Config: authenticating, DevelopmentDir: t.TempDir(), IssuerNames: []string{"account"}},
 	} {
 		s, err := server.New(cfg, app.Services...)
@@ -28,5 +27,13 @@ func TestAccountsAreCheckedAtStartup(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
+	}
+	s, err := server.New(server.Config{DevelopmentDir: t.TempDir()}, app.Services...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	if !s.HasOnlyTokens() {
+		t.Error("without edge.auth, the accounts' tokens do not make the edge authenticate")
 	}
 }
