@@ -109,9 +109,27 @@ func (s *costSite) count(ctx context.Context) (c costCounts, err error) {
 	return c, s.db.QueryRow(ctx, "SELECT (pg_current_wal_insert_lsn() - '0/0')::bigint").Scan(&c.wal)
 }
 
+// countWhenQuiet waits until the work that earlier operations have deferred, such as their history and their vacuum, is done.
+func (s *costSite) countWhenQuiet(ctx context.Context) (c costCounts, err error) {
+	const idleBytes = 20_000 // per second, for checkpoints and cuts
+	if _, err := s.db.Exec(ctx, "VACUUM"); err != nil {
+		return c, err
+	}
+	err = poll(ctx, "the platform is idle", func() (bool, error) {
+		earlier, err := s.count(ctx)
+		if err != nil {
+			return false, err
+		}
+		sleep(ctx, time.Second)
+		c, err = s.count(ctx)
+		return c.log-earlier.log < idleBytes && c.wal-earlier.wal < idleBytes, err
+	})
+	return c, err
+}
+
 // cost calls run, which must do the given number of units of an operation. The cost counts until the database has caught up.
 func (s *costSite) cost(ctx context.Context, operation string, size, units int, run func() error) error {
-	before, err := s.count(ctx)
+	before, err := s.countWhenQuiet(ctx)
 	if err != nil {
 		return err
 	}
