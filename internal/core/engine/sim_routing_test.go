@@ -87,7 +87,7 @@ func TestSimulationLogRouting(t *testing.T) {
 // All guarantees hold while the workers disagree about the routing, also across upgrades, repartitionings and recoveries.
 func TestSimulationMixedRouting(t *testing.T) {
 	t.Parallel()
-	forRoutingSeeds(t, func(seed uint64) error {
+	run := func(seed uint64) error {
 		_, err := runSeed(t, seed, func(s *sim) {
 			s.verbose, s.routing = *simSeed != 0, routeEitherWay
 			switch seed % 3 {
@@ -99,7 +99,12 @@ func TestSimulationMixedRouting(t *testing.T) {
 			}
 		})
 		return err
-	})
+	}
+	// In this seed, a run that has reached the root of an index in another partition goes on to its pages with log routing.
+	if err := run(108); err != nil {
+		t.Fatal(err)
+	}
+	forRoutingSeeds(t, run)
 }
 
 // checkVisited must notice the shortcuts of direct routing.
