@@ -209,6 +209,7 @@ func runMoving(t *testing.T, seed uint64, forget string) (moves int, err error) 
 	s.verbose = *simSeed != 0
 	s.move()
 	s.moving.forget = forget
+	defer s.cluster.stopFunctions()
 	defer func() {
 		if r := recover(); r != nil {
 			fault, ok := r.(simFailure)
