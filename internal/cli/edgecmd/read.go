@@ -61,7 +61,7 @@ func addList(root *cobra.Command, cfg Config, opts *options) {
 A filter compares fields with values by using the operators =, !=, <, <=, > and >=. The
 operator ":" tests whether a list field contains a value, and "field:*" whether a field is set.
 A string that ends in *, such as "abc*", matches by prefix. Combine conditions with AND, OR,
-NOT and parentheses. Unlike in SQL, OR has higher precedence than AND.
+NOT and parentheses. Mixing AND and OR requires parentheses.
 
 With --watch, the command prints the list and then each change to it, until it is interrupted.
 --page-size then limits the list to its first rows. If the connection breaks, the command tries
