@@ -23,8 +23,9 @@ build | test | tour | signin | offline | publish) ;;
 	;;
 esac
 
-if ! command -v npm >/dev/null || ! node -e 'process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)' 2>/dev/null; then
-	missing="Node.js 20 or newer with npm is not installed; .ci/setup installs it"
+recent='const [major, minor] = process.versions.node.split(".").map(Number); process.exit(major * 1000 + minor >= 20019 ? 0 : 1)'
+if ! command -v npm >/dev/null || ! node -e "$recent" 2>/dev/null; then
+	missing="Node.js 20.19 or newer with npm is not installed; .ci/setup installs it"
 	if [ -n "${CI:-}" ] || [ "$command" = publish ]; then
 		echo "$missing" >&2
 		exit 1

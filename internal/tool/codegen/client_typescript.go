@@ -147,7 +147,7 @@ func clientFiles(extension string) (files []compile.File, protos []string, err e
 // parents.
 func FindTypeScriptPlugin(dir string) (string, error) {
 	if _, err := exec.LookPath("node"); err != nil {
-		return "", errors.New("node is not in PATH; install Node.js 20 or newer to generate TypeScript")
+		return "", errors.New("node is not in PATH; install Node.js 20.19 or newer to generate TypeScript")
 	}
 	at, err := filepath.Abs(dir)
 	if err != nil {
