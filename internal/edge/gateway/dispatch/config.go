@@ -58,7 +58,7 @@ type Config struct {
 	Rules *access.Rules
 	// Members is the source of end users' roles, without which a rule that follows memberships hides every instance.
 	Members *memberships.Cache
-	// Direct lets generated reads do without a transaction. It may be nil.
+	// Direct serves crud reads as direct reads, without a transaction. It may be nil.
 	Direct DirectReader
 	// TLS enables TLS on both listeners if it is not nil.
 	TLS *tls.Config

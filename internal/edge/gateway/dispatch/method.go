@@ -70,7 +70,7 @@ type Method struct {
 	takesMasks bool
 	// crud is the built-in command that the method runs, if any.
 	crud rkcyv1.Crud
-	// leased is nil unless the method is a generated read.
+	// leased is nil unless a direct read can serve the method.
 	leased DirectReader
 
 	// gen is nil if the method is written by hand.
