@@ -35,18 +35,22 @@ func reference() string {
 		"<!-- Generated from catalogue.go by go test ./internal/base/telemetry -update. Do not edit. -->\n\n" +
 		"A process exports the metrics below, and the usual `go_*` and `process_*` metrics of a Go program.\n" +
 		"[Operate a platform](../guide/operations.md#collect-metrics-and-traces) explains how to collect them.\n" +
+		"A name that ends in `_total` is a counter. Any other metric is a gauge, unless it is marked as a histogram.\n" +
 		"Labels never contain keys or ids, so the number of series does not grow with your data.\n")
 	for _, role := range []string{telemetry.RoleAll, telemetry.RoleEdge, telemetry.RoleProcessor, telemetry.RoleStorage} {
-		fmt.Fprintf(&b, "\n## %s%s\n\n| metric | kind | labels | description |\n|---|---|---|---|\n", strings.ToUpper(role[:1]), role[1:])
+		fmt.Fprintf(&b, "\n## %s%s\n\n| metric and labels | description |\n|---|---|\n", strings.ToUpper(role[:1]), role[1:])
 		for _, m := range telemetry.Catalogue() {
 			if m.Role != role {
 				continue
 			}
-			labels := make([]string, len(m.Labels))
-			for i, l := range m.Labels {
-				labels[i] = "`" + l + "`"
+			name, help := m.PrometheusName(), m.Help
+			if len(m.Labels) > 0 {
+				name += "{" + strings.Join(m.Labels, ", ") + "}"
 			}
-			fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", m.PrometheusName(), m.Kind, strings.Join(labels, " "), m.Help)
+			if m.Kind == telemetry.KindHistogram {
+				help = "*Histogram.* " + help
+			}
+			fmt.Fprintf(&b, "| `%s` | %s |\n", name, help)
 		}
 	}
 	return b.String()

@@ -1,6 +1,7 @@
 package reference_test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -23,11 +24,10 @@ func Configuration(ctx context.Context, folder string) (string, error) {
 	var b strings.Builder
 	b.WriteString("# The platform file\n\n" + generatedNote +
 		"The platform file is written in YAML or JSON. A program uses its built-in file unless you pass `-f FILE`.\n" +
-		"You can [override](../guide/deployment.md#override-a-setting) a key with a flag, such as `--set kafka.bootstrap=VALUE`,\n" +
-		"or with a variable, such as `" + platformfile.EnvKafkaBootstrap + "`. " +
+		"You can [override](../guide/deployment.md#override-a-setting) any key.\n" +
 		"`" + platformfile.EnvPostgresDSN + "` replaces the `dsn` of the primary target.\n\n" +
 		"Write durations as `500ms`, `30s`, `24h`, `7d` or `forever`, and sizes as `1048576`, `512KiB`, `1MiB` or `2GiB`.\n\n" +
-		"| field | type | default | limits | description |\n|---|---|---|---|---|\n")
+		"| field | values | default | description |\n|---|---|---|---|\n")
 	fields(&b, file, file.Messages().ByName("File"), "")
 	return b.String(), nil
 }
@@ -43,32 +43,33 @@ func fields(b *strings.Builder, file protoreflect.FileDescriptor, m protoreflect
 			fields(b, file, f.Message(), name+".")
 			continue
 		}
-		rule, kind := ruleOf(f), "text"
-		switch {
-		case f.IsMap():
-			kind = "map of text"
-		case f.Message() != nil:
-			kind = "fields of a message"
-		case f.IsList():
-			kind = "list of text"
-		case f.Kind() == protoreflect.BoolKind:
-			kind = "boolean"
-		case f.Kind() != protoreflect.StringKind:
-			kind = "number"
-		case rule.GetDuration() != "":
-			kind = "duration"
-		case rule.GetSize() != "":
-			kind = "size"
-		}
+		rule := ruleOf(f)
 		value := ""
 		if f.HasDefault() {
 			value = code(f.Default().String())
 		} else if rule.GetRequired() {
 			value = "required"
 		}
-		limits := rule.GetRange() + rule.GetDuration() + rule.GetSize() + rule.GetForm() + strings.Join(rule.GetOneOf(), ", ")
-		fmt.Fprintf(b, "| `%s` | %s | %s | %s | %s |\n", name, kind, value, limits, cell(comment(file, f)))
+		fmt.Fprintf(b, "| `%s` | %s | %s | %s |\n", name, values(f, rule), value, cell(comment(file, f)))
 	}
+}
+
+// values describes what a field accepts: its limits, or else its type.
+func values(f protoreflect.FieldDescriptor, rule *platformv1.Rule) string {
+	limits := rule.GetRange() + rule.GetDuration() + rule.GetSize() + rule.GetForm() + strings.Join(rule.GetOneOf(), ", ")
+	switch {
+	case f.IsMap():
+		return "map of " + cmp.Or(limits, "text")
+	case f.Message() != nil:
+		return "fields of a message"
+	case f.IsList():
+		return "list of " + cmp.Or(limits, "text")
+	case f.Kind() == protoreflect.BoolKind:
+		return "boolean"
+	case f.Kind() != protoreflect.StringKind:
+		return cmp.Or(limits, "number")
+	}
+	return cmp.Or(limits, "text")
 }
 
 // ruleOf returns the validation rule of a field. It looks the field up in the generated descriptor,

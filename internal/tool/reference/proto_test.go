@@ -46,7 +46,10 @@ func extensionSections(b *strings.Builder, file protoreflect.FileDescriptor) {
 		fmt.Fprintf(b, "\n## %s: of %s\n\n", code("("+string(x.FullName())+")"), on)
 		switch m, e := x.Message(), x.Enum(); {
 		case m != nil:
-			fmt.Fprintf(b, "%s\n\n| option | type | description |\n|---|---|---|\n", comment(file, m))
+			if text := sentence(string(m.Name()), comment(file, m)); !strings.HasPrefix(text, "Describes ") { // the heading says that
+				fmt.Fprintf(b, "%s\n\n", text)
+			}
+			b.WriteString("| option | type | description |\n|---|---|---|\n")
 			options(b, file, m, "")
 		case e != nil:
 			fmt.Fprintf(b, "%s\n\n| value | description |\n|---|---|\n", comment(file, e))
@@ -72,8 +75,11 @@ func compiled(ctx context.Context, folder, name string) (protoreflect.FileDescri
 	return files.FindFileByPath(name)
 }
 
-// importedOptions returns the options that only rkcy import writes. The page omits their fields.
-func importedOptions() []string { return []string{"foreign_key", "size_limit"} }
+// collapsedOptions returns the options whose fields the page omits. Only rkcy import writes the first two, and the
+// third has the fields of the file's option "errors".
+func collapsedOptions() []string {
+	return []string{"foreign_key", "size_limit", "http_response.errors"}
+}
 
 // options writes a row for each field of a message, and recursively for its message fields.
 func options(b *strings.Builder, file protoreflect.FileDescriptor, m protoreflect.MessageDescriptor, within string) {
@@ -84,7 +90,7 @@ func options(b *strings.Builder, file protoreflect.FileDescriptor, m protoreflec
 			kind += ", repeated"
 		}
 		fmt.Fprintf(b, "| `%s%s` | %s | %s |\n", within, f.Name(), kind, cell(comment(file, f)))
-		if f.Message() != nil && !slices.Contains(importedOptions(), string(f.Name())) {
+		if f.Message() != nil && !slices.Contains(collapsedOptions(), within+string(f.Name())) {
 			options(b, file, f.Message(), within+string(f.Name())+".")
 		}
 	}

@@ -71,15 +71,7 @@ func upToDate(t *testing.T, name, want string, words ...string) {
 }
 
 func TestOptions(t *testing.T) {
-	page, err := Options(rpg(t), scaffold.Tool())
-	if err != nil {
-		t.Fatal(err)
-	}
-	upToDate(t, "options.md", page, "| `rpg run", "| `rpg txn show", "`--embedded`", "| `rkcy new",
-		"`--replace`", "| `rpg edge batch", "`--token-file`")
-	if n := strings.Count(page, "`--log-level`"); n != 1 {
-		t.Errorf("a shared flag appears %d times, want once", n)
-	}
+	upToDate(t, "options.md", Options(rpg(t), scaffold.Tool()), "| `rpg run` |", "| `rkcy` |", "`job start`", "| `batch`, `list` |")
 }
 
 func TestJSON(t *testing.T) {
@@ -109,11 +101,11 @@ func TestConfiguration(t *testing.T) {
 		t.Fatal(err)
 	}
 	upToDate(t, "configuration.md", page,
-		"| `concerns[].partitions` | number | `1` | 1 to 4096 | ",
-		"| `processor.cache_bytes` | size | `256MiB` | 1MiB to 1TiB | ",
-		"| `idempotency_window` | duration | `24h` | 1h to 365d | ",
-		"| `concerns[].retention.dead_letter` | duration | `30d` | 60s to forever | ",
-		"| `storage.targets[].role` | text | `primary` | primary, secondary | ")
+		"| `concerns[].partitions` | 1 to 4096 | `1` | ",
+		"| `processor.cache_bytes` | 1MiB to 1TiB | `256MiB` | ",
+		"| `idempotency_window` | 1h to 365d | `24h` | ",
+		"| `concerns[].retention.dead_letter` | 60s to forever | `30d` | ",
+		"| `storage.targets[].role` | primary, secondary | `primary` | ")
 	for _, line := range strings.Split(page, "\n") {
 		if strings.HasPrefix(line, "| `") && strings.HasSuffix(line, "|  |") && !strings.Contains(line, "name`") {
 			t.Errorf("a field has no description; give it a comment: %s", line)

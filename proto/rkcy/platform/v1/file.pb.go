@@ -897,7 +897,7 @@ type Edge struct {
 	Callers []*CallerLimit `protobuf:"bytes,14,rep,name=callers" json:"callers,omitempty"`
 	// The edges serve the admin API too. By default only the portal does, so that it can stay on a private network.
 	AdminApi *bool `protobuf:"varint,15,opt,name=admin_api,json=adminApi" json:"admin_api,omitempty"`
-	// A processor answers reads by key from its cache while it holds a lease. If false, each read is a transaction,
+	// Enables direct reads, which a processor serves while it holds a lease. If false, each read is a transaction,
 	// which waits for Kafka but does not depend on clocks.
 	LeasedReads   *bool `protobuf:"varint,20,opt,name=leased_reads,json=leasedReads,def=1" json:"leased_reads,omitempty"`
 	unknownFields protoimpl.UnknownFields
