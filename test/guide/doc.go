@@ -3,6 +3,7 @@
 //
 //   - A code block with a path after its language must be an exact excerpt of that file,
 //     apart from indentation. Those files are compiled and tested.
+//   - A page shows the import path of each package that its Go code uses.
 //   - A page links to and quotes only files that the installed module has. The code for that is in examples/recipes.
 //   - A YAML block without a path must be a valid fragment of a platform file, and a proto
 //     block a valid fragment of a .proto file.

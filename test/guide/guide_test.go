@@ -64,6 +64,7 @@ func TestCodeBlocksMatchRepository(t *testing.T) {
 		for _, f := range Fences(t, page) {
 			switch {
 			case f.Language == "diff" && isTicketPage(page): // TestTickets applies it
+			case f.Section == importsSection: // TestPagesShowTheirImports checks it
 			case f.Language == "yaml" && f.Path == "":
 				if err := ofPlatformFile(f.Text); err != nil {
 					t.Errorf("%v: not a piece of a platform file: %v", f, err)

@@ -15,7 +15,7 @@ import (
 
 // inbound deduplicates the records that a process partition receives. It never consults a clock, so
 // it stays correct after an outage of any length. See
-// docs/adr/0008-two-kinds-of-sequence-numbers.md.
+// docs/design/messages.md#sequence-numbers.
 //
 // Messages from another partition form an ordered stream. There is one stream per sending
 // partition, and it is kept forever.

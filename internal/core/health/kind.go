@@ -13,7 +13,7 @@ const (
 	Info = "info"
 )
 
-// Kind is a kind of problem. docs/runbooks/README.md explains each.
+// Kind is a kind of problem. docs/runbooks/README.md lists them.
 type Kind struct {
 	// Name is the reason of the problems of this kind, and a label of the metrics.
 	Name     string

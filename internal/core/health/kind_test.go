@@ -3,6 +3,7 @@ package health
 import (
 	"os"
 	"regexp"
+	"strings"
 	"testing"
 )
 
@@ -12,8 +13,10 @@ func TestRunbooksListEveryKindWithItsSeverity(t *testing.T) {
 		t.Fatal(err)
 	}
 	listed := map[string]string{}
-	for _, row := range regexp.MustCompile("(?m)^\\| \\[?`(\\w+)`\\S* \\| (\\w+) \\|").FindAllStringSubmatch(string(text), -1) {
-		listed[row[1]] = row[2]
+	for _, row := range regexp.MustCompile(`(?m)^\| (critical|error|warning|info) \|.*\| (.*) \|$`).FindAllStringSubmatch(string(text), -1) {
+		for name := range strings.SplitSeq(row[2], ", ") {
+			listed[strings.Trim(name, "`")] = row[1]
+		}
 	}
 	for _, k := range kinds {
 		if listed[k.Name] != k.Severity {

@@ -1,4 +1,4 @@
-// A tour of the TypeScript client for Node.js; docs/reference/clients.md quotes it. It needs an edge in development mode:
+// A tour of the TypeScript client for Node.js. It needs an edge in development mode:
 //
 //   tools/typescript.sh tour http://127.0.0.1:11370
 import { Code, EdgeClient, EdgeError, TransactionStatus_State, UnknownOutcomeError } from "@rocketcycle/client";
