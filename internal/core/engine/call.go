@@ -115,7 +115,7 @@ func (r *run) entryOf(s *rkcyv1.Step) (*entry, *txn.Error) {
 		if err != nil {
 			return nil, txnstate.StepError(err, s)
 		}
-		part = env.reach(r.v, r.p, env.partition(topic, partition))
+		part = reach(r.travels, r.p, env.partition(topic, partition))
 	}
 	e = r.insert(s, hash)
 	e.part, e.blocked = part, part == nil

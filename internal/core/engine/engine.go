@@ -103,9 +103,9 @@ func (env *environment) ownerOf(concern, key string) *partition {
 func (env *environment) travels(v *rkcyv1.Visit) bool { return env.logRouting && !v.GetInPlace() }
 
 // reach returns to if a visit to the partition from can use it without a message, and otherwise nil. to is nil if
-// the engine does not own that partition.
-func (env *environment) reach(v *rkcyv1.Visit, from, to *partition) *partition {
-	if env.travels(v) && to != from {
+// the engine does not own that partition. travels is the result of environment.travels.
+func reach(travels bool, from, to *partition) *partition {
+	if travels && to != from {
 		return nil
 	}
 	return to

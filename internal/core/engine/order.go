@@ -150,7 +150,7 @@ func (env *environment) betterStart(from *partition, v *rkcyv1.Visit) *rkcyv1.St
 		others, fromHot = hints[:at], at >= hot
 	}
 	for _, h := range others {
-		p := env.reach(v, from, env.ownerOf(h.GetConcern(), h.GetKey()))
+		p := reach(env.travels(v), from, env.ownerOf(h.GetConcern(), h.GetKey()))
 		leavesHotLocked := p == nil && fromHot
 		waitsWithLocks := p != nil && p.isBusy(v, h)
 		if leavesHotLocked || waitsWithLocks {
@@ -173,7 +173,7 @@ func (r *run) postpones(s *rkcyv1.Step) bool {
 		if txnstate.SameInstance(h, r.target) { // the visit has been granted that one
 			return false
 		}
-		if p := r.x.env.reach(r.v, r.p, r.x.env.ownerOf(h.GetConcern(), h.GetKey())); p != nil && !p.isBusy(r.v, h) {
+		if p := reach(r.travels, r.p, r.x.env.ownerOf(h.GetConcern(), h.GetKey())); p != nil && !p.isBusy(r.v, h) {
 			// It can run in this same visit.
 			return false
 		}

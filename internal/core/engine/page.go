@@ -33,16 +33,8 @@ func (p *pager) Open(key string) *modelapi.Copy {
 	if of.write {
 		s.Access = rkcyv1.Access_ACCESS_WRITE
 	}
-	e, hash := r.lookUp(s.GetConcern(), key)
-	if e == nil {
-		// The run has reached the instance, and so reaches its pages, even if the routing has changed while it was parked.
-		topic, partition, err := r.x.env.cfg.Router.Route(s.GetConcern(), key)
-		if err == nil {
-			e = r.insert(s, hash)
-			e.part = r.x.env.partition(topic, partition)
-		}
-	}
-	if e == nil || e.part != of.part { // a call cannot span partitions
+	e, err := r.entryOf(s)
+	if err != nil || e.part != of.part { // a call cannot span partitions
 		panic(fmt.Sprintf("page %q is not in the partition of instance %q", key, of.key)) // fails the call, as a bug in the model does
 	}
 	usable := !e.blocked && r.use(e, s, of.write) // a page is locked like the instance of its call

@@ -39,6 +39,9 @@ type run struct {
 	target *rkcyv1.Step
 	// resumed is true if an earlier visit of the attempt has made calls.
 	resumed bool
+	// travels is environment.travels as of the start of the run. If it changed while the run was parked, the run could reach
+	// an instance, but not its pages.
+	travels bool
 	// returned is true if the function has returned in an earlier run, so that its constraints have become steps.
 	// diverged is set if the function nevertheless makes a new call.
 	returned, diverged bool
@@ -91,6 +94,7 @@ func (r *run) begin(x *executor, p *partition, v *rkcyv1.Visit, unit *rkcyv1.Ste
 	r.x, r.p, r.v, r.unit = &x.parts, p, v, unit
 	r.isolated, r.target, r.resumed = kind.Isolated, kind.Needed, len(v.GetSteps()) > 0
 	r.callBytes, r.maxCallBytes = txnstate.CallsSize(v), x.env.cfg.sizeLimit(v)
+	r.travels = x.env.travels(v)
 	x.env.cache.BeginRun()
 	for _, s := range v.GetSteps() {
 		if s.GetResult() == nil {
