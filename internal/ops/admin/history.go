@@ -75,7 +75,7 @@ func (s *instanceAPI) InstanceHistory(ctx context.Context, in *adminv1.InstanceH
 		if n > 0 && all[n-1].value != nil {
 			c.Changes = []string{"deleted"}
 			if !c.GetDeleted() {
-				c.Changes, c.ChangedMasks = Changes(all[n-1].value, c.value), changedMasks(all[n-1].value, c.value)
+				c.Changes, c.ChangedMasks = diffTrees(all[n-1].value, c.value, describeChange)
 			}
 		}
 		changes[len(all)-1-n] = c.InstanceChange

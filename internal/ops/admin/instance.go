@@ -135,7 +135,7 @@ func (s *instanceAPI) ShowInstance(ctx context.Context, in *adminv1.ShowInstance
 	for i, d := range out.GetDatabases() {
 		if d.GetError() == "" && !s.Matches(concern, key, committed, rows[i]) {
 			row := s.Types.For(ctx).Value(concern, rows[i])
-			d.Differs, d.ChangedMasks = differences(value, row), changedMasks(value, row)
+			d.Differs, d.ChangedMasks = differences(value, row)
 		}
 	}
 	waiting, err := s.transactions.withCalls(ctx, &adminv1.ListTransactionsRequest{Concern: concern, Key: key}, DefaultPage, false)

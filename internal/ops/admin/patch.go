@@ -2,10 +2,6 @@ package admin
 
 import (
 	"encoding/json"
-	"fmt"
-	"maps"
-	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -91,38 +87,9 @@ func checkSensitiveKept(shown any, after proto.Message) error {
 	if err != nil {
 		return errNoJSON(err)
 	}
-	if path := lostMask(shown, masked, ""); path != "" {
+	if lost := lostMasks(shown, masked, "", "%s[%d]"); len(lost) > 0 {
 		return invalid("overwrite_sensitive",
-			"the update would replace or remove the sensitive value of %s; set this option to allow that", path)
+			"the update would replace or remove the sensitive value of %s; set this option to allow that", lost[0].path)
 	}
 	return nil
-}
-
-// lostMask returns the path of the first mask in a tree that the other tree does not have in the same place, or "".
-func lostMask(tree, other any, path string) string {
-	switch tree := tree.(type) {
-	case sensitive.Mask:
-		if other != any(tree) { // masks are equal if their values are
-			return strings.TrimPrefix(path, ".")
-		}
-	case map[string]any:
-		members, _ := other.(map[string]any)
-		for _, name := range slices.Sorted(maps.Keys(tree)) {
-			if found := lostMask(tree[name], members[name], path+"."+name); found != "" {
-				return found
-			}
-		}
-	case []any:
-		elements, _ := other.([]any)
-		for i, element := range tree {
-			var counterpart any
-			if i < len(elements) {
-				counterpart = elements[i]
-			}
-			if found := lostMask(element, counterpart, fmt.Sprintf("%s[%d]", path, i)); found != "" {
-				return found
-			}
-		}
-	}
-	return ""
 }

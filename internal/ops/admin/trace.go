@@ -422,7 +422,7 @@ func (t *tracer) compare(s *adminv1.TracedStep, c *tracedChange) {
 	}
 	s.Before, s.After = Tree(before), Tree(after)
 	if before != nil && after != nil {
-		s.Changes, s.ChangedMasks = Changes(before, after), changedMasks(before, after)
+		s.Changes, s.ChangedMasks = diffTrees(before, after, describeChange)
 	}
 }
 
