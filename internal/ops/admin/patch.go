@@ -21,11 +21,10 @@ func (m *Model) patch(
 	if err := markReplaced(patch, replace); err != nil {
 		return nil, nil, err
 	}
-	shown, err := sensitive.Masked(stored)
+	shown, err := asShown(stored)
 	if err != nil {
 		return nil, nil, errNoJSON(err)
 	}
-	addZeros(shown, stored) // as Types.Value does
 	tree, err := sensitive.Revealed(stored)
 	if err != nil {
 		return nil, nil, errNoJSON(err)
@@ -57,6 +56,11 @@ func (m *Model) patch(
 	return changes, fields, nil
 }
 
+// asShown returns an instance as Types.Value shows it.
+func asShown(instance proto.Message) (any, error) {
+	return sensitive.Options{Zeros: true}.Masked(instance)
+}
+
 func errNoJSON(err error) error {
 	return txn.Errorf(errcode.FailedPrecondition, "the instance cannot be edited, because it has no JSON form in this program: %w", err)
 }
@@ -83,7 +87,7 @@ func changedFields(before, after proto.Message, patch map[string]any) (changes p
 
 // checkSensitiveKept returns an error unless every value that was shown as a mask is still in its place.
 func checkSensitiveKept(shown any, after proto.Message) error {
-	masked, err := sensitive.Masked(after)
+	masked, err := asShown(after)
 	if err != nil {
 		return errNoJSON(err)
 	}

@@ -206,16 +206,14 @@ func raw(value []byte) any {
 // appMessage converts an application message to a JSON tree, and masks its sensitive fields unless
 // they are revealed.
 func (x expander) appMessage(m proto.Message) any {
-	show := sensitive.Masked
+	form := sensitive.Options{Zeros: x.zeros}
+	show := form.Masked
 	if x.types.reveals(m) {
-		show = sensitive.Revealed
+		show = form.Revealed
 	}
 	out, err := show(m)
 	if err != nil {
 		return map[string]any{"error": err.Error()}
-	}
-	if x.zeros {
-		addZeros(out, m)
 	}
 	return out
 }

@@ -54,18 +54,30 @@ func Secret(fd protoreflect.FieldDescriptor) bool {
 // Masked converts m to a tree of values for encoding/json, with the field names of the .proto file.
 // Every populated sensitive field, at any depth, is replaced by a Mask. Use it wherever application
 // messages are shown to people, as in logs, traces and the portal.
-func Masked(m proto.Message) (any, error) {
-	tree, err := Revealed(m)
+func Masked(m proto.Message) (any, error) { return Options{}.Masked(m) }
+
+// Revealed is like Masked but keeps sensitive values. Use it only for viewers who are authorized to
+// see them.
+func Revealed(m proto.Message) (any, error) { return Options{}.Revealed(m) }
+
+// Options selects the form of a tree. Compare only the masks of trees that have the same form.
+type Options struct {
+	// Zeros includes the fields that JSON normally omits, such as 0, false and "". They are not masked.
+	Zeros bool
+}
+
+// Masked is like the function [Masked].
+func (o Options) Masked(m proto.Message) (any, error) {
+	tree, err := o.Revealed(m)
 	if err != nil {
 		return nil, err
 	}
 	return mask(m.ProtoReflect(), tree), nil
 }
 
-// Revealed is like Masked but keeps sensitive values. Use it only for viewers who are authorized to
-// see them.
-func Revealed(m proto.Message) (any, error) {
-	text, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(m)
+// Revealed is like the function [Revealed].
+func (o Options) Revealed(m proto.Message) (any, error) {
+	text, err := protojson.MarshalOptions{UseProtoNames: true, EmitDefaultValues: o.Zeros}.Marshal(m)
 	if err != nil {
 		return nil, err
 	}
