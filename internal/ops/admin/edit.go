@@ -110,7 +110,7 @@ func subjectOf(step txn.Step) string { return fmt.Sprintf("%s %q", step.Concern,
 func (s *editAPI) refuse(ctx context.Context, command, subject, reason string, refusal error) error {
 	// Nothing was done, so the refusal matters more than a failure to record it.
 	_, _ = s.audit.Run(ctx, reason, command+" instance", subject, func() (string, error) {
-		return "failed: " + errcode.Name(txn.CodeOf(refusal)), nil
+		return failedOutcome(refusal), nil // even if the outcome of its read is unknown
 	})
 	return refusal
 }
@@ -149,8 +149,11 @@ func FailureOutcome(err error) string {
 	if e.Details[errdetail.Outcome] == errdetail.OutcomeUnknown {
 		return "unknown; see transaction " + e.Details[errdetail.TxnID]
 	}
-	return "failed: " + errcode.Name(e.Code)
+	return failedOutcome(e)
 }
+
+// failedOutcome is like FailureOutcome for an edit that has certainly had no effect.
+func failedOutcome(err error) string { return "failed: " + errcode.Name(txn.CodeOf(err)) }
 
 // explainConflict returns the error of a step, in an admin's terms if its precondition has failed.
 func explainConflict(step txn.Step, err error) error {
