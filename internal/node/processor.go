@@ -233,12 +233,13 @@ func (r *processorRole) run(ctx context.Context, m *member.Member, v *rkcyv1.Pla
 	for _, c := range v.GetConfig().GetConcerns() {
 		r.targets[r.cfg.Platform.Primary().GetName()].Require(topology.BaseCut(c))
 	}
-	journal, stop, err := r.cfg.followZone(ctx, topology.NewRouter(v.GetConfig()))
+	router := topology.NewRouter(v.GetConfig())
+	journal, stop, err := r.cfg.followZone(ctx, router)
 	if err != nil {
 		return err
 	}
 	defer stop()
-	cfg := r.config(m, v)
+	cfg := r.config(m, v, router)
 	cfg.Journal = journal
 	p, err := processor.New(cfg)
 	if err != nil {
@@ -248,8 +249,8 @@ func (r *processorRole) run(ctx context.Context, m *member.Member, v *rkcyv1.Pla
 	return p.Run(ctx)
 }
 
-func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) processor.Config {
-	router, primary := topology.NewRouter(v.GetConfig()), r.cfg.Platform.Primary()
+func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion, router *topology.Router) processor.Config {
+	primary := r.cfg.Platform.Primary()
 	limits := r.cfg.Platform.GetProcessor()
 	names := router.Names()
 	fence := &registry.RepartitionFence{Log: r.cfg.log(), Names: names, State: m.State}

@@ -30,7 +30,8 @@ type zoneJournals struct {
 
 	// chosen is the last result of topology.ZoneJournals. Any goroutine may load it.
 	chosen atomic.Pointer[map[int32]int32]
-	// racks has every broker that was ever seen, because Kafka omits one while it is down.
+	// racks has every broker that was ever seen, because Kafka omits one while it is down. A worker would otherwise
+	// move to the partition of another broker in its zone, and back.
 	racks map[int32]string
 }
 
