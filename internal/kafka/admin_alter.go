@@ -11,12 +11,6 @@ import (
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 )
 
-// AddPartitions extends a topic to the given number of partitions, and waits until they all have a leader. It does
-// nothing to a topic that has that many already.
-func (a *Admin) AddPartitions(ctx context.Context, topic string, count int) error {
-	return a.Grow(ctx, Growth{Topic: topic, Count: count})
-}
-
 // Growth describes new partitions of a topic.
 type Growth struct {
 	Topic string
@@ -26,7 +20,8 @@ type Growth struct {
 	Replicas [][]int32
 }
 
-// Grow is like AddPartitions.
+// Grow adds partitions to a topic, and waits until they all have a leader. It does nothing to a topic that has g.Count
+// partitions already.
 func (a *Admin) Grow(ctx context.Context, g Growth) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout(ctx))
 	defer cancel()

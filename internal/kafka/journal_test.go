@@ -203,7 +203,7 @@ func TestJournalInAnAddedPartition(t *testing.T) {
 	successor.cfg.Shared = shared
 	successor.committed(ctx, t, b.acquire(ctx, t).Writer(), 0)
 
-	noError(t, b.admin.AddPartitions(ctx, b.topic, 2))
+	noError(t, b.admin.Grow(ctx, kafka.Growth{Topic: b.topic, Count: 2}))
 	j := must[*journal.Journal](t)(journal.Acquire(ctx, b.cfg, b.p, b.tp(1)))
 	from := j.Next()
 	must[int64](t)(j.Append(ctx, []byte("moved")))

@@ -59,7 +59,7 @@ func zoneGrowth(ctx context.Context, admin *kafka.Admin, p *rkcyv1.PlatformConfi
 
 // missingJournals returns the replicas of the partitions to append to the journal topic.
 func missingJournals(p *rkcyv1.PlatformConfig, layout kafka.Layout, racks map[int32]string) (added [][]int32) {
-	journal := slices.Clone(layout.Topics[topology.NewNames(p).JournalTopic()])
+	journal := layout.Topics[topology.NewNames(p).JournalTopic()]
 	count := topology.JournalCount(p)
 	zones := slices.Compact(slices.Sorted(maps.Values(racks)))
 	lacking := map[int32][]string{} // the zones that each result of Router.Journal has no partition in

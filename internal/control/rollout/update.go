@@ -269,7 +269,7 @@ func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVers
 		return nil, kafka.Unavailable(err)
 	}
 	for _, spec := range grown {
-		if err := admin.AddPartitions(ctx, spec.Name, spec.Partitions); err != nil {
+		if err := admin.Grow(ctx, kafka.Growth{Topic: spec.Name, Count: spec.Partitions}); err != nil {
 			return nil, kafka.Unavailable(err)
 		}
 	}

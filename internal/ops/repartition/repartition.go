@@ -265,7 +265,7 @@ func (r *Change) prepare(ctx context.Context) error {
 		case rollout.ActionCreateTopic:
 			specs = append(specs, a.Topic)
 		case rollout.ActionAddPartitions:
-			if err := r.admin.AddPartitions(ctx, a.Topic.Name, a.Topic.Partitions); err != nil {
+			if err := r.admin.Grow(ctx, kafka.Growth{Topic: a.Topic.Name, Count: a.Topic.Partitions}); err != nil {
 				return err
 			}
 		case rollout.ActionAlterTopic: // applied later, after the version is published
