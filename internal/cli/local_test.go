@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -169,6 +170,9 @@ func TestEmbeddedRunDevelopsOnlyIfPrivateAndOpen(t *testing.T) {
 		}
 		if (f.devKey != "") != want || cfg.GetEdge().GetAdminApi() != want {
 			t.Errorf("with the edge %s, the key is %q, and admin_api is %v", edge, f.devKey, cfg.GetEdge().GetAdminApi())
+		}
+		if args := childArgs(roleProcess, serveConfig{cfg: cfg, flags: f}); slices.Contains(args, "--dev-key") != want {
+			t.Errorf("with the edge %s, a processor's process gets %v", edge, args)
 		}
 	}
 }

@@ -73,7 +73,6 @@ func (f *runFlags) selectRoles(cmd *cobra.Command) (node.Roles, error) {
 		{"runner", !some, "applies only to running all roles; omit it or --role"},
 		{"concern", r.has(roleProcess) || r.has(roleStorage), "requires --role process or --role storage"},
 		{"target", r.has(roleStorage), "requires --role storage"},
-		{"dev-key", !some || r.has(roleEdge), "applies only to an edge; omit it, or add --role edge"},
 		{"portal portal-grpc portal-host trace-url", !some || r.has(rolePortal),
 			"applies only to the portal; omit it, or add --role portal"},
 	} {

@@ -143,7 +143,7 @@ accepted and then exits. On the second, it exits immediately.`,
 		"with --embedded, the host:port on which the broker listens; port 0 picks a free port")
 	flags.BoolVar(&f.update, "update", false, "run \"platform update\" and \"db migrate\" before starting (--embedded implies this flag)")
 	flags.StringVar(&f.devKey, "dev-key", "",
-		"run the edge in development mode, with the key in this file, which is created if necessary: callers without\n"+
+		"run in development mode, with the key in this file, which is created if necessary: callers without\n"+
 			"credentials have full access and can get a token for any user (see \"platform token\"). Never use it in production")
 	f.roles.add(cmd, app, &f.file)
 	f.portal.add(cmd)
@@ -231,7 +231,7 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 	}
 	if f.roles.parentServers {
 		useEmbeddedServers(&cfg, os.Getenv(platformfile.EnvKafkaBootstrap), os.Getenv(platformfile.EnvPostgresDSN))
-	} else if _, joins := f.file.localRun(app); joins && f.roles.has(roleEdge) {
+	} else if _, joins := f.file.localRun(app); joins {
 		f.develop(&cfg, "."+app.Name)
 	}
 	note := ""

@@ -88,6 +88,9 @@ func childArgs(role string, s serveConfig) []string {
 		args = append(args, "--parent-servers")
 	}
 	args = append(args, s.flags.waivers.args()...)
+	if s.flags.devKey != "" { // without it, the other roles would assume that the edge authenticates
+		args = append(args, "--dev-key", s.flags.devKey)
+	}
 	for _, set := range s.flags.file.set {
 		args = append(args, "--set", set)
 	}
@@ -98,9 +101,6 @@ func childArgs(role string, s serveConfig) []string {
 		args = append(args, "--store-dir", s.node.Store.Dir, "--store-size", s.flags.store.size)
 		if s.cfg.GetEdge().GetAdminApi() {
 			args = append(args, "--set", "edge.admin_api=true")
-		}
-		if s.flags.devKey != "" {
-			args = append(args, "--dev-key", s.flags.devKey)
 		}
 		return args
 	}

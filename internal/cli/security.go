@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -145,8 +144,7 @@ func (f *runFlags) checkExposed(cfg node.Config) (errWithoutTokens, _ error) {
 			"use a local address such as 127.0.0.1:0, or add --%s and --%s", f.kafkaAddr, plaintextFlag, unauthenticatedFlag)
 	}
 	errWithoutTokens = f.checkAuthenticated(cfg)
-	opensServices := cfg.Roles.Edge && f.runner != runnerProcess &&
-		slices.ContainsFunc(cfg.Application.Services, func(s node.Service) bool { return s.Open != nil })
+	opensServices := cfg.Roles.Edge && f.runner != runnerProcess && cfg.MayHaveOnlyTokens()
 	if errWithoutTokens != nil && !opensServices {
 		return nil, errWithoutTokens
 	}

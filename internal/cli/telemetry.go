@@ -61,7 +61,7 @@ func (f *telemetryFlags) start(ctx context.Context, s *serveConfig) (*otelexport
 	cfg := f.config(name)
 	cfg.Logger = s.node.Logger
 	cfg.RequireAdmin = func(r *http.Request) error { return node.RequireAdmin(s.node.Platform.File, r, s.node.Logger) }
-	if s.node.ErrWithoutTokens != nil { // if the node starts, nobody is an admin
+	if s.node.MayHaveOnlyTokens() { // callers are then authenticated, but nobody is an admin
 		cfg.RequireAdmin = nil
 	}
 	p, err := otelexport.Start(ctx, cfg)

@@ -2,6 +2,7 @@ package node
 
 import (
 	"net"
+	"slices"
 	"time"
 
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -39,6 +40,13 @@ func (c Config) PublicListeners() (public []string) {
 // Unauthenticated reports whether the node has an edge or a portal that admits callers without credentials.
 func (c Config) Unauthenticated() bool {
 	return (c.Roles.Edge || c.Roles.Portal) && !c.Platform.Authenticates()
+}
+
+// MayHaveOnlyTokens reports whether the application's own tokens may be all that identifies callers. That shows only when
+// an edge opens the services, so any other process must assume it.
+func (c Config) MayHaveOnlyTokens() bool {
+	mayIssue := slices.ContainsFunc(c.Application.Services, func(s Service) bool { return s.Open != nil })
+	return mayIssue && !c.Platform.Authenticates() && c.DevTokens == nil
 }
 
 // drainDelay returns the time for which a stopping edge keeps accepting requests. A load balancer, such as a Service of

@@ -76,6 +76,10 @@ func New(cfg Config) (*Node, error) {
 		n.close()
 		return nil, err
 	}
+	if n.security.onlyTokens && (cfg.Roles.Portal || cfg.Platform.GetEdge().GetAdminApi()) {
+		cfg.Logger.Warn("the portal and the admin API refuse everyone, because the application's own tokens identify no staff; " +
+			`create an API key with "platform key", and set edge.auth.keys in the platform file`)
+	}
 	n.portal = portalRole{process: p, api: api, security: n.security}
 	n.storage = storageRole{process: p}
 	if n.edge != nil {

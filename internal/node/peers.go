@@ -30,9 +30,10 @@ func (n *Node) openPeers(ctx context.Context, names topology.Names) error {
 	if err != nil {
 		return txn.Errorf(errcode.Unavailable, "%w", err)
 	}
+	onlyTokens := n.security.onlyTokens || !n.cfg.Roles.Edge && n.cfg.MayHaveOnlyTokens()
 	self := peers.Identity{
 		ID: n.id, Platform: n.cfg.platformName(), TopicID: topicID,
-		Roles: n.cfg.Roles.names(), RequireCert: n.cfg.Platform.Authenticates() || n.security.onlyTokens,
+		Roles: n.cfg.Roles.names(), RequireCert: n.cfg.Platform.Authenticates() || onlyTokens,
 	}
 	if n.cfg.Roles.Edge || n.cfg.Roles.Processor { // the other roles accept no calls from peers
 		self.Handler = tunnelHandler{&n.processors}

@@ -3,12 +3,17 @@ package inprocess
 import (
 	"context"
 	"errors"
+	"io"
+	"log/slog"
 	"net/http"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -39,7 +44,16 @@ func TestOwnTokensAloneAuthenticate(t *testing.T) {
 		}
 		return service.Opened{Tokens: &service.Tokens{Issuer: "own", Prefix: "s_", Verify: verify}}, nil
 	}
+	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = log.Close() })
+	cfg.Logger = slog.New(slog.NewTextHandler(io.MultiWriter(t.Output(), log), nil))
 	n, _ := startNode(t, cfg)
+	if text, _ := os.ReadFile(log.Name()); !strings.Contains(string(text), "the portal and the admin API refuse everyone") {
+		t.Error("the log does not say that nobody is staff")
+	}
 	check := func(addr, path, token string, want int) {
 		t.Helper()
 		request, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+addr+path, strings.NewReader("{}"))
@@ -70,4 +84,21 @@ func TestOwnTokensAloneAuthenticate(t *testing.T) {
 	check(n.PortalAddr(), portal, "s_ann", http.StatusUnauthorized)
 	change(rpgv1.PlayerDelete("s_ann"))
 	check(n.HTTPAddr(), api, "s_ann", http.StatusUnauthorized)
+}
+
+// A tunnel without a certificate would let any local process bypass the tokens.
+func TestSeparateProcessorAssumesOwnTokens(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	app := application()
+	app.Services[0].Open = func(service.Host) (service.Opened, error) {
+		return service.Opened{}, errors.New("only an edge may open a service")
+	}
+	for _, development := range []*devtoken.Issuer{nil, devtoken.New()} {
+		n, stop := startNode(t, node.Config{Application: app, Platform: w.cfg, Roles: node.Roles{Processor: true}, DevTokens: development})
+		if addr := n.Peers().TunnelAddr(); (addr != "") != (development != nil) {
+			t.Errorf("with development mode %t, the tunnel is at %q", development != nil, addr)
+		}
+		stop()
+	}
 }
