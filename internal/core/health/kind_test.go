@@ -13,7 +13,8 @@ func TestRunbooksListEveryKindWithItsSeverity(t *testing.T) {
 		t.Fatal(err)
 	}
 	listed := map[string]string{}
-	for _, row := range regexp.MustCompile(`(?m)^\| (critical|error|warning|info) \|.*\| (.*) \|$`).FindAllStringSubmatch(string(text), -1) {
+	severityRow := regexp.MustCompile(`(?m)^\| (critical|error|warning|info) \|.*\| (.*) \|$`)
+	for _, row := range severityRow.FindAllStringSubmatch(string(text), -1) {
 		for name := range strings.SplitSeq(row[2], ", ") {
 			listed[strings.Trim(name, "`")] = row[1]
 		}
