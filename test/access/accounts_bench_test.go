@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	attemptsv1 "github.com/rocketcycle/rocketcycle/test/access/proto/attempts/v1"
+	attemptsv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/attempts/proto/attempts/v1"
 )
 
 const benchPassword = "a password for benchmarks"

@@ -42,7 +42,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/pkg/mail"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
-	attemptsv1 "github.com/rocketcycle/rocketcycle/test/access/proto/attempts/v1"
+	attemptsv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/attempts/proto/attempts/v1"
 )
 
 // accountsPlatform runs package accounts as in production: with keys, default limits, and a proxy that names the clients.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
-	officev1 "github.com/rocketcycle/rocketcycle/test/access/proto/office/v1"
+	officev1 "github.com/rocketcycle/rocketcycle/test/internal/apps/office/proto/office/v1"
 )
 
 // Boards are open to anonymous users. Notes are public only to those who have signed in, even if they are pinned to a board.

@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
-	officev1 "github.com/rocketcycle/rocketcycle/test/access/proto/office/v1"
+	officev1 "github.com/rocketcycle/rocketcycle/test/internal/apps/office/proto/office/v1"
 )
 
 // warningLog keeps the warnings of development mode that a platform writes to the log of a test.

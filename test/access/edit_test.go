@@ -9,9 +9,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	officev1 "github.com/rocketcycle/rocketcycle/test/access/proto/office/v1"
-	studiov1 "github.com/rocketcycle/rocketcycle/test/access/proto/studio/v1"
-	teamv1 "github.com/rocketcycle/rocketcycle/test/access/proto/team/v1"
+	officev1 "github.com/rocketcycle/rocketcycle/test/internal/apps/office/proto/office/v1"
+	studiov1 "github.com/rocketcycle/rocketcycle/test/internal/apps/studio/proto/studio/v1"
+	teamv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/team/proto/team/v1"
 )
 
 func appendText(n *officev1.Note) error {

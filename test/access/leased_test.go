@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
-	teamv1 "github.com/rocketcycle/rocketcycle/test/access/proto/team/v1"
+	teamv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/team/proto/team/v1"
 )
 
 // The edge's cache still has the membership when the second read begins.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-	teamv1 "github.com/rocketcycle/rocketcycle/test/access/proto/team/v1"
+	teamv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/team/proto/team/v1"
 )
 
 func TestStreamsOutlastPauseOfBroker(t *testing.T) {

@@ -20,7 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-	officev1 "github.com/rocketcycle/rocketcycle/test/access/proto/office/v1"
+	officev1 "github.com/rocketcycle/rocketcycle/test/internal/apps/office/proto/office/v1"
 )
 
 const queryMethod = edgev1.PushService_SubscribeQuery_FullMethodName

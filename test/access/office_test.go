@@ -32,7 +32,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-	officev1 "github.com/rocketcycle/rocketcycle/test/access/proto/office/v1"
+	officev1 "github.com/rocketcycle/rocketcycle/test/internal/apps/office/proto/office/v1"
 )
 
 // profiles implements officev1.ProfileHandler.

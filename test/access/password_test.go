@@ -28,7 +28,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
-	attemptsv1 "github.com/rocketcycle/rocketcycle/test/access/proto/attempts/v1"
+	attemptsv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/attempts/proto/attempts/v1"
 )
 
 func must[T any](v T, err error) T {

@@ -24,7 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-	payrollv1 "github.com/rocketcycle/rocketcycle/test/access/proto/payroll/v1"
+	payrollv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/payroll/proto/payroll/v1"
 )
 
 const (

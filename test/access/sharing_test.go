@@ -16,7 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	teamv1 "github.com/rocketcycle/rocketcycle/test/access/proto/team/v1"
+	teamv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/team/proto/team/v1"
 )
 
 // boardRuns has an *atomic.Int64 for each request of Board whose complete runs a test counts.

@@ -29,7 +29,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-	studiov1 "github.com/rocketcycle/rocketcycle/test/access/proto/studio/v1"
+	studiov1 "github.com/rocketcycle/rocketcycle/test/internal/apps/studio/proto/studio/v1"
 )
 
 // bookings implements studiov1.BookingHandler.

@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
-	studiov1 "github.com/rocketcycle/rocketcycle/test/access/proto/studio/v1"
+	studiov1 "github.com/rocketcycle/rocketcycle/test/internal/apps/studio/proto/studio/v1"
 )
 
 // tutor returns a tutor that belongs to alice, with the given text in each field that only she may see.

@@ -29,7 +29,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-	teamv1 "github.com/rocketcycle/rocketcycle/test/access/proto/team/v1"
+	teamv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/team/proto/team/v1"
 )
 
 // docs implements teamv1.DocHandler.

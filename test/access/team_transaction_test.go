@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	teamv1 "github.com/rocketcycle/rocketcycle/test/access/proto/team/v1"
+	teamv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/team/proto/team/v1"
 )
 
 // teamUser returns an end user whose token claims the tenant acme, which must make no difference.

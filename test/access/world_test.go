@@ -26,7 +26,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-	officev1 "github.com/rocketcycle/rocketcycle/test/access/proto/office/v1"
+	officev1 "github.com/rocketcycle/rocketcycle/test/internal/apps/office/proto/office/v1"
 )
 
 func TestMain(m *testing.M) { os.Exit(platformtest.Main(m)) }

@@ -13,8 +13,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
-	officev1 "github.com/rocketcycle/rocketcycle/test/access/proto/office/v1"
-	teamv1 "github.com/rocketcycle/rocketcycle/test/access/proto/team/v1"
+	officev1 "github.com/rocketcycle/rocketcycle/test/internal/apps/office/proto/office/v1"
+	teamv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/team/proto/team/v1"
 )
 
 // withNotify starts a runner in which the named Concern has a best-effort command. Its first attempt fails, and its second

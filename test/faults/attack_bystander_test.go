@@ -12,7 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-	forumv1 "github.com/rocketcycle/rocketcycle/test/faults/proto/forum/v1"
+	forumv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/forum/proto/forum/v1"
 )
 
 const (

@@ -29,7 +29,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devbroker"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
-	tellerv1 "github.com/rocketcycle/rocketcycle/test/faults/proto/teller/v1"
+	tellerv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/teller/proto/teller/v1"
 )
 
 // envChild names the environment variable that passes a child process its configuration (a site).

@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	forumv1 "github.com/rocketcycle/rocketcycle/test/faults/proto/forum/v1"
+	forumv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/forum/proto/forum/v1"
 )
 
 // envForum makes the test binary run as the program of the forum.

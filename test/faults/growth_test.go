@@ -12,7 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/shop/partner"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
-	"github.com/rocketcycle/rocketcycle/test/internal/sale"
+	"github.com/rocketcycle/rocketcycle/test/internal/apps/sale"
 )
 
 // growth is the scenario in which a sale of eight events outgrows its default settings. While buyers hold and pay for

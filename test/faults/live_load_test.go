@@ -14,7 +14,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
-	tellerv1 "github.com/rocketcycle/rocketcycle/test/faults/proto/teller/v1"
+	tellerv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/teller/proto/teller/v1"
 )
 
 // liveLoad has thousands of end users follow one hot account, with the default limits.

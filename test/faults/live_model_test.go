@@ -11,7 +11,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	tellerv1 "github.com/rocketcycle/rocketcycle/test/faults/proto/teller/v1"
+	tellerv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/teller/proto/teller/v1"
 )
 
 const (

@@ -29,7 +29,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-	tellerv1 "github.com/rocketcycle/rocketcycle/test/faults/proto/teller/v1"
+	tellerv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/teller/proto/teller/v1"
 )
 
 // liveQueries compares live queries with a model under random writes, while edges and processors are killed.

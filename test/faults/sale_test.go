@@ -26,8 +26,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
+	"github.com/rocketcycle/rocketcycle/test/internal/apps/sale"
 	"github.com/rocketcycle/rocketcycle/test/internal/oncall"
-	"github.com/rocketcycle/rocketcycle/test/internal/sale"
 )
 
 // envStadium makes the test binary run as the program of the ticket sale. Its value is the payment provider's URL.

@@ -10,7 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	tellerv1 "github.com/rocketcycle/rocketcycle/test/faults/proto/teller/v1"
+	tellerv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/teller/proto/teller/v1"
 )
 
 // teller implements the application of the scenarios with live queries.

@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	teamv1 "github.com/rocketcycle/rocketcycle/test/access/proto/team/v1"
+	teamv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/team/proto/team/v1"
 )
 
 // builtInAccounts is the handler of accounts on which only the built-in commands run.

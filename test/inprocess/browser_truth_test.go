@@ -14,8 +14,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
-	teamv1 "github.com/rocketcycle/rocketcycle/test/access/proto/team/v1"
-	profilev1 "github.com/rocketcycle/rocketcycle/test/inprocess/proto/profile/v1"
+	profilev1 "github.com/rocketcycle/rocketcycle/test/internal/apps/profile/proto/profile/v1"
+	teamv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/team/proto/team/v1"
 )
 
 type profiles struct{}

@@ -19,7 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	pb "github.com/rocketcycle/rocketcycle/test/openapiclient/proto/wallet/v1"
+	pb "github.com/rocketcycle/rocketcycle/test/internal/apps/wallet/proto/wallet/v1"
 )
 
 // wallets implements the commands and the service of wallet.proto.

@@ -56,7 +56,7 @@ func TestProtosAreSelfContained(t *testing.T) {
 }
 
 func TestCompositeKeysAreDeclaredForTypeScript(t *testing.T) {
-	dir := root + "/test/access/proto"
+	dir := root + "/test/internal/apps"
 	names, err := compile.Find(dir, ".proto")
 	if err != nil {
 		t.Fatal(err)
@@ -83,7 +83,7 @@ func TestTypeScriptImportsResolve(t *testing.T) {
 	if err := errors.Join(noNode, noPlugin); err != nil {
 		t.Skipf("needs Node.js and npm ci in the repository's root: %v", err)
 	}
-	files, err := codegen.TypeScript(t.Context(), root+"/test/access/proto", root+"/does/not/exist")
+	files, err := codegen.TypeScript(t.Context(), root+"/test/internal/apps", root+"/does/not/exist")
 	if err != nil {
 		t.Fatal(err)
 	}

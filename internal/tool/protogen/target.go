@@ -35,7 +35,7 @@ func isHot(file string) bool {
 
 // targets returns all directories with generated code, relative to the repository root.
 func targets() []target {
-	return []target{
+	known := []target{
 		{"proto", []string{"go", "go-grpc", "openapiv3", "vtproto"}},
 		{"pkg/accounts/internal/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"pkg/membership/testdata", []string{"go", "rkcy"}},
@@ -48,14 +48,15 @@ func targets() []target {
 		{"examples/tickets/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"examples/tpcc/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"internal/testkit/theater/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
-		{"test/cmd/bench/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
-		{"test/access/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
-		{"test/openapiclient/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
-		{"test/inprocess/proto", []string{"go", "rkcy"}},
-		{"test/faults/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
-		{"test/internal/sale/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{golden, []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 	}
+	// Each application of the tests is a target of its own, because their Concerns have the same names.
+	for _, app := range []string{
+		"attempts", "bank", "costs", "forum", "office", "payroll", "profile", "sale", "studio", "team", "teller", "wallet",
+	} {
+		known = append(known, target{"test/internal/apps/" + app + "/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}})
+	}
+	return known
 }
 
 // programs returns the import paths of the plugins pinned in tools/go.mod.

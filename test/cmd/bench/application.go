@@ -21,8 +21,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
-	costsv1 "github.com/rocketcycle/rocketcycle/test/cmd/bench/proto/costs/v1"
-	"github.com/rocketcycle/rocketcycle/test/internal/sale"
+	costsv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/costs/proto/costs/v1"
+	"github.com/rocketcycle/rocketcycle/test/internal/apps/sale"
 )
 
 const (

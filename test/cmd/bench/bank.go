@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	_ "embed"
 	"io/fs"
 	"math/rand/v2"
 	"strconv"
@@ -14,11 +13,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	bankv1 "github.com/rocketcycle/rocketcycle/test/cmd/bench/proto/bank/v1"
+	bankv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/bank/proto/bank/v1"
 )
-
-//go:embed proto/bank/v1/bank.rkcy.sql
-var bankTables string
 
 const walletTable = "CREATE TABLE wallet (realm integer, number integer, balance bigint NOT NULL, " +
 	"payments bigint NOT NULL, PRIMARY KEY (realm, number));"
@@ -29,7 +25,7 @@ func bankApplication() node.Application {
 		Name:       appBank,
 		Concerns:   []node.Concern{bankv1.NewAccount(account{}), bankv1.NewWallet(wallet{})},
 		Services:   []node.Service{bankv1.NewBank(bank{})},
-		Migrations: fstest.MapFS{"09000_bank.sql": {Data: []byte("-- +goose Up\n" + bankTables + walletTable)}},
+		Migrations: fstest.MapFS{"09000_bank.sql": {Data: []byte("-- +goose Up\n" + bankv1.Tables + walletTable)}},
 	}
 }
 

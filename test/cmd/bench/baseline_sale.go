@@ -16,8 +16,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
-	"github.com/rocketcycle/rocketcycle/test/internal/sale"
-	stadiumv1 "github.com/rocketcycle/rocketcycle/test/internal/sale/proto/stadium/v1"
+	"github.com/rocketcycle/rocketcycle/test/internal/apps/sale"
+	stadiumv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/sale/proto/stadium/v1"
 )
 
 //go:embed baseline_sale.sql

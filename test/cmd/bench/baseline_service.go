@@ -30,7 +30,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit/muxtest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-	stadiumv1 "github.com/rocketcycle/rocketcycle/test/internal/sale/proto/stadium/v1"
+	stadiumv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/sale/proto/stadium/v1"
 )
 
 // requestTable holds the idempotency keys of the handwritten service. A response is a list of fields with

@@ -1,18 +1,14 @@
 package main
 
 import (
-	_ "embed"
 	"strconv"
 	"testing/fstest"
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	costsv1 "github.com/rocketcycle/rocketcycle/test/cmd/bench/proto/costs/v1"
+	costsv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/costs/proto/costs/v1"
 )
-
-//go:embed proto/costs/v1/costs.rkcy.sql
-var costsTables string
 
 // leaderboard is the board of all scores.
 const leaderboard = "world"
@@ -25,7 +21,7 @@ func costsApplication() node.Application {
 			costsv1.NewScore(nil), costsv1.NewMember(nil), costsv1.NewNotice(nil),
 		},
 		Services:   []node.Service{costsv1.NewCosts(costsService{})},
-		Migrations: fstest.MapFS{"00001_tables.sql": {Data: []byte("-- +goose Up\n" + costsTables)}},
+		Migrations: fstest.MapFS{"00001_tables.sql": {Data: []byte("-- +goose Up\n" + costsv1.Tables)}},
 	}
 }
 

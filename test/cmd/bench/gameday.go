@@ -21,7 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/base/heap"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
-	bankv1 "github.com/rocketcycle/rocketcycle/test/cmd/bench/proto/bank/v1"
+	bankv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/bank/proto/bank/v1"
 )
 
 // gameDayRows is the number of characters that trade during the game day.

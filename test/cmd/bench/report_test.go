@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/test/internal/sale"
+	"github.com/rocketcycle/rocketcycle/test/internal/apps/sale"
 )
 
 func TestReportComparesStoredRatesWithinRounds(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	bankv1 "github.com/rocketcycle/rocketcycle/test/cmd/bench/proto/bank/v1"
+	bankv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/bank/proto/bank/v1"
 )
 
 // Parameters of the colocation workload.

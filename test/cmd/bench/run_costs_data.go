@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/rocketcycle/rocketcycle/internal/cli"
-	costsv1 "github.com/rocketcycle/rocketcycle/test/cmd/bench/proto/costs/v1"
+	costsv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/costs/proto/costs/v1"
 )
 
 // The operations of the "costs" workload that depend on the size of the data.

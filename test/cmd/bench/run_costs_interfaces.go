@@ -14,7 +14,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
-	costsv1 "github.com/rocketcycle/rocketcycle/test/cmd/bench/proto/costs/v1"
+	costsv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/costs/proto/costs/v1"
 )
 
 // countWriter sends one caller's writes. It is given the key of a counter.

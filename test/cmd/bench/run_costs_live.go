@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	edgeclient "github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-	costsv1 "github.com/rocketcycle/rocketcycle/test/cmd/bench/proto/costs/v1"
+	costsv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/costs/proto/costs/v1"
 )
 
 // The operations of the "costs" workload that depend on the number of subscribers.

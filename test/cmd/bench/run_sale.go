@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	edgeclient "github.com/rocketcycle/rocketcycle/pkg/edge/client"
-	"github.com/rocketcycle/rocketcycle/test/internal/sale"
+	"github.com/rocketcycle/rocketcycle/test/internal/apps/sale"
 )
 
 // burst describes the conditions under which all buyers of the ticket sale arrive at once.

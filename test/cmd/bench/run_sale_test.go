@@ -17,8 +17,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
-	"github.com/rocketcycle/rocketcycle/test/internal/sale"
-	stadiumv1 "github.com/rocketcycle/rocketcycle/test/internal/sale/proto/stadium/v1"
+	"github.com/rocketcycle/rocketcycle/test/internal/apps/sale"
+	stadiumv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/sale/proto/stadium/v1"
 )
 
 // smallSale sells some seats with the baseline, and returns its buyers and its database.
