@@ -62,7 +62,8 @@ linters:
   exclusions:
     generated: strict
     rules:
-      - path: _test\.go
+      # Tests, and the helpers that several packages of tests share.
+      - path: _test\.go|^test/internal/(node|program|rpg)test/
         linters: [gosec, errcheck, containedctx, forbidigo]
       # The paths come from the developer's own environment, and lead to the cache of released programs.
       - path: ^test/internal/release/

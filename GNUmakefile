@@ -71,7 +71,7 @@ FUZZ ?=
 
 .PHONY: fuzz
 fuzz: ## run each fuzz target for FUZZTIME (20s); FUZZ=Restore selects targets by name
-	./test/e2e/fuzz.sh $(FUZZTIME) $(FUZZ)
+	tools/fuzz.sh $(FUZZTIME) $(FUZZ)
 
 .PHONY: chaos
 chaos: ## run the fault suite on three Apache Kafka brokers (or BROKER=embedded); CHAOSFLAGS='-run TestChaos/zombie' selects a scenario; see docs/faults.md for SEED and SEEDS
@@ -95,13 +95,13 @@ gameday: ## kill a processor and two brokers in turn, freeze a host, stop Postgr
 
 .PHONY: exchange-screenshot
 exchange-screenshot: ## regenerate the picture of the exchange in the README (needs Chromium and pngquant)
-	$(GO) test -C test ./e2e -run TestBrowserTradesOnExchange -count=1 -screenshots $(CURDIR)/examples/exchange
+	$(GO) test -C test ./examples -run TestBrowserTradesOnExchange -count=1 -screenshots $(CURDIR)/examples/exchange
 	pngquant --force --strip --nofs --ext .png examples/exchange/screenshot.png
 
 .PHONY: portal-screenshots
 portal-screenshots: ## save pictures of the portal in build/portal, and update those in docs/portal (needs Chromium)
 	mkdir -p build/portal
-	$(GO) test -C test ./inprocess -run 'TestBrowser(Overview|Pages|Roles)' -count=1 -screenshots $(CURDIR)/build/portal
+	$(GO) test -C test ./operations -run 'TestBrowser(Overview|Pages|Roles)' -count=1 -screenshots $(CURDIR)/build/portal
 	cp build/portal/overview.png build/portal/transaction.png docs/portal
 
 .PHONY: docs

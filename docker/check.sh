@@ -2,7 +2,7 @@
 # Validates the Dockerfiles, the compose file and the files that it mounts, using
 # hadolint, the docker compose loader, promtool and shellcheck. None of them needs a
 # Docker engine. The Grafana and collector configurations are not checked here; the
-# dashboards are checked by TestTelemetry in test/inprocess.
+# dashboards are checked by TestTelemetry in test/operations.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 

@@ -38,7 +38,7 @@ fi
 progress() { [ "$command" != build ] || echo "$1"; }
 
 # Install the locked versions, unless the last installation used the same files.
-manifest=$(cat package-lock.json package.json clients/typescript/package.json examples/*/web/package.json test/e2e/signin/package.json | cksum)
+manifest=$(cat package-lock.json package.json clients/typescript/package.json examples/*/web/package.json test/examples/signin/package.json | cksum)
 if [ "$(cat node_modules/.installed 2>/dev/null)" != "$manifest" ]; then
 	progress "Installing the npm packages."
 	npm ci --include=dev --no-audit --no-fund --loglevel=error >/dev/null
@@ -97,7 +97,7 @@ bundle exchange examples/exchange/page/trade.js
 case $command in
 test)
 	npm test --silent --workspace clients/typescript
-	node_modules/.bin/tsc -p test/e2e/offline
+	node_modules/.bin/tsc -p test/examples/offline
 	;;
 tour)
 	node_modules/.bin/esbuild examples/rpg/web/src/tour.ts --bundle --platform=node --format=esm --log-level=warning --outfile="$out/tour.mjs"
@@ -107,9 +107,9 @@ signin) # without --minify, esbuild chooses React's development build, which str
 	node_modules/.bin/esbuild examples/recipes/signin/{page.jsx,index.html} --bundle --format=esm --jsx=automatic --loader:.html=copy --log-level=warning --outdir="$2"
 	;;
 offline)
-	node_modules/.bin/esbuild test/e2e/offline/{page.tsx,index.html} --bundle --format=esm --jsx=automatic --loader:.html=copy --log-level=warning --outdir="$2"
+	node_modules/.bin/esbuild test/examples/offline/{page.tsx,index.html} --bundle --format=esm --jsx=automatic --loader:.html=copy --log-level=warning --outdir="$2"
 	# The package ws is CommonJS, and needs "require".
-	node_modules/.bin/esbuild test/e2e/offline/workload.ts --bundle --platform=node --format=esm --log-level=warning --outfile="$2/workload.mjs" \
+	node_modules/.bin/esbuild test/examples/offline/workload.ts --bundle --platform=node --format=esm --log-level=warning --outfile="$2/workload.mjs" \
 		--banner:js='import { createRequire } from "node:module"; const require = createRequire(import.meta.url);'
 	;;
 publish) # from a copy, so that the version comes from the tag alone

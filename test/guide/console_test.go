@@ -214,7 +214,7 @@ func TestConsole(t *testing.T) {
 	g.names["postgres://shop@127.0.0.1/shop"] = "'" + shopDatabase(t) + "'"
 	n := 0
 	for _, page := range append(pages(t), "examples/rpg/README.md") {
-		if page == "docs/guide/releases.md" { // TestDrillRelease in test/e2e runs it
+		if page == "docs/guide/releases.md" { // TestDrillRelease in test/releases runs it
 			continue
 		}
 		if isTicketPage(page) { // TestTickets runs it

@@ -11,7 +11,7 @@
 //     the output shown. "…" matches any text.
 //   - Every command and edit in docs/tutorial.md is performed, in order.
 //   - So is every command and edit in the guides about the box office in examples/tickets, whose own tests then run.
-//   - The commands and edits in docs/guide/releases.md are left to TestDrillRelease in test/e2e.
+//   - The commands and edits in docs/guide/releases.md are left to TestDrillRelease in test/releases.
 //   - The commands in docs/guide/scaling.md start two platforms on one broker.
 //   - The functions in transactions_test.go run on a separate platform.
 package guide

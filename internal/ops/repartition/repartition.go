@@ -1,5 +1,5 @@
 // Package repartition changes the number of partitions of a running platform; see
-// docs/design/partitions.md#repartitioning. Its tests need running nodes, and are in test/inprocess.
+// docs/design/partitions.md#repartitioning. Its tests need running nodes, and are in test/cluster.
 package repartition
 
 import (

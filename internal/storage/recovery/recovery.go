@@ -1,5 +1,5 @@
 // Package recovery starts a new log from the primary database; see docs/guide/recovery.md. Most of its
-// tests need whole programs, and are the drills in test/e2e.
+// tests need whole programs, and are the drills in test/recovery.
 //
 // A recovery first restores a backup and replays the old log, if requested. After these steps the
 // primary is still a valid, if lagging, copy of the old log. The recovery then marks the databases as

@@ -35,6 +35,9 @@ type call struct {
 	// If alone is true, all calls of the slice run one at a time. Otherwise, tests that compile
 	// programs and start brokers would not get enough CPU time.
 	alone bool
+	// If serial is true, the packages run one at a time. Each has enough parallel tests to keep the machine busy, and the
+	// time limits of some do not stretch.
+	serial bool
 	// If keep is true, the test binaries stay in build/test, and are relinked only when they change.
 	// Otherwise, the go command relinks them on every run, which takes a fifth of the CPU time of "make test".
 	keep bool
@@ -66,7 +69,7 @@ var push = slice{"push", "core, storage and edge, the simulation, and a trade", 
 var remainder = slice{"remainder", "the quick tests of the other packages", slices.Concat(
 	[]call{short("internal/cli").skip(processTests + "|" + tradeTests)},
 	after(push,
-		short("test/inprocess").skip(browserTests+"|"+procedureTests),
+		short(nodeSuites...).skip(browserTests+"|"+procedureTests),
 		short("internal/control/..."),
 		short("examples/rpg/..."),
 		short("pkg/platform/...", "pkg/storage/..."),
@@ -76,7 +79,7 @@ var remainder = slice{"remainder", "the quick tests of the other packages", slic
 		short("internal/tool/scaffold").skip(projectTests),
 		short("internal/tool/codegen").skip(frontEndTests),
 		short("internal/tool/...").without(testTools...),
-		short("test/...").without(checkedSuites...).without(testTools...),
+		short("test/...").without(programSuites...).without(checkedSuites...).without(testTools...),
 		short("internal/...").without(testTools...),
 		short("..."),
 	),
@@ -92,31 +95,35 @@ var quick = slice{"quick", "the quick tests", slices.Concat(
 // leave out, and repeats some of the others with the race detector or on Apache Kafka.
 var check = slice{"check", "programs, upgrades, browsers, long procedures, random workloads, the race detector and Apache Kafka", []call{
 	short("test/upgrade").uncached(),
-	short("test/e2e"),
-	short("test/inprocess").only(procedureTests),
-	short(checkedSuites...).without("test/e2e", "test/upgrade"),
+	short(programSuites...),
+	short(nodeSuites...).only(procedureTests),
+	short(checkedSuites...).without("test/upgrade"),
 	shortRace("internal/processor"),
 	short("internal/core/engine").only(variantTests),
 	short("internal/storage/pg").only(serverTests),
 	short("internal/cli").only(processTests),
-	short("test/inprocess").only(browserTests),
+	short(nodeSuites...).only(browserTests),
 	short("test/guide").only(consoleTests),
 	short("internal/tool/scaffold").only(projectTests),
 	short("internal/tool/codegen").only(frontEndTests),
 	short("test/cmd/...", "test/internal/..."),
 	short("internal/testkit/...", "internal/tool/protogen"),
 	short("internal/kafka").onKafka(),
-	short("test/e2e").only("^TestServersCommandLine$").onKafka(),
+	short("test/examples").only("^TestServersCommandLine$").onKafka(),
 	// These packages have goroutines, and their tests need no servers, so they are fast even with the race detector.
 	shortRace("pkg/edge/client", "internal/edge/gateway/...", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel",
 		"internal/txnclient/txnsubmit", "internal/limit").without("internal/edge/gateway"),
 }}
 
-// checkedSuites lists the packages that remainder leaves to check. They run other programs, or random
+// nodeSuites lists the packages whose nodes run in the process of the test, where the race detector sees them.
+var nodeSuites = []string{"test/cluster", "test/indexes", "test/transactions", "test/edge", "test/operations"}
+
+// programSuites lists the packages that build programs, and run and kill them. Remainder leaves them to check.
+var programSuites = []string{"test/examples", "test/recovery", "test/releases"}
+
+// checkedSuites lists the other packages that remainder leaves to check. They run other programs, or random
 // workloads on live platforms.
-var checkedSuites = []string{
-	"test/e2e", "test/isolation", "test/differential", "test/faults", "test/access", "test/openapiclient", "test/upgrade",
-}
+var checkedSuites = []string{"test/isolation", "test/differential", "test/faults", "test/access", "test/openapiclient", "test/upgrade"}
 
 // testTools lists the packages that only support tests and builds. Remainder leaves them to check too, because a change to
 // the product seldom breaks them, and most of them take longer to link than to test.
@@ -133,7 +140,7 @@ const (
 	frontEndTests = "^TestFrontEndBuilds$"
 	// variantTests are the simulations with other workloads and faults than those of TestSimulation.
 	variantTests = "^TestSimulation."
-	// procedureTests, in test/inprocess, take a platform through a long procedure, or run a random workload on it.
+	// procedureTests, in nodeSuites, take a platform through a long procedure, or run a random workload on it.
 	procedureTests = "Repartition|Retired|Recovery|Redrive|^Test(Resolve|Maintenance|Source|Random|TargetOutage|Journals|DroppedIndex)" +
 		"|Rebuild|^Test(FlowControl|RepairReaches|BuildCanBe|VerifyCompares)"
 	// serverTests, in internal/storage/pg, start servers of their own, run pg_dump, or fill large tables.
@@ -194,6 +201,12 @@ func (c call) uncached() call {
 	return c
 }
 
+// serially returns c with one package running at a time.
+func (c call) serially() call {
+	c.serial = true
+	return c
+}
+
 // onKafka returns c on one Apache Kafka broker.
 func (c call) onKafka() call {
 	c.brokers = 1
@@ -211,8 +224,8 @@ var scenarios = slice{"scenarios", "1,000 simulated seeds; faults, an upgrade, a
 		packages: []string{"test/faults"}, env: []string{"RKCY_CHAOS=all"}, flags: []string{"-duration=0"},
 		choice: []string{"-run", subtests("leaders", "kill", "zombie", "sagas", "live-queries", "upgrade")}, brokers: 3, alone: true,
 	},
-	{packages: []string{"test/e2e"}, choice: []string{"-run", "^TestDrillPrimaryLost$"}, brokers: 3},
-	{packages: []string{"test/e2e"}, choice: []string{"-run", "^TestDrillRelease$/^field$"}, brokers: 3},
+	{packages: []string{"test/recovery"}, choice: []string{"-run", "^TestDrillPrimaryLost$"}, brokers: 3},
+	{packages: []string{"test/releases"}, choice: []string{"-run", "^TestDrillRelease$/^field$"}, brokers: 3},
 }}
 
 // sequential lists the packages of the main module that the full suite tests without the race detector. Their code
@@ -238,9 +251,9 @@ const (
 	workloadTests    = "^TestWorkload$"                    // in test/isolation
 	chaosTests       = "^TestChaos$"                       // in test/faults
 	publishingTests  = "^TestPublish(Rkcy|Client)$"        // in internal/tool/scaffold
-	drills           = "^TestDrill"                        // in test/e2e
+	drills           = "^TestDrill"                        // in programSuites
 	releases         = "^TestDrill(Release|Job)"           // the drills that change a running application
-	// These tests, in internal/kafka and test/inprocess, skip their assertions on Apache Kafka.
+	// These tests, in internal/kafka and test/transactions, skip their assertions on Apache Kafka.
 	embeddedTests = "^Test(MemberOutwaitsTheRebalanceTimeout|SourceStallsAtUndecodableBatch)$"
 	// These simulations run many more seeds than the others, which have the default number.
 	longSimulations = "^TestSimulation(Repartition|Replays|Programs|LogRouting|MixedRouting|Retries)?$"
@@ -252,8 +265,8 @@ const (
 var all = []slice{
 	{"packages", "the packages that need no race detector, the guides and the browser tests", []call{
 		plain(sequential...).without(brokerClients...).skip(longSimulations + "|" + publishingTests),
-		plain("test/...").without("test/e2e", "test/isolation", "test/inprocess", "test/upgrade").skip(chaosTests),
-		plain("test/inprocess").only(browserTests + "|" + embeddedTests),
+		plain("test/...").without(nodeSuites...).without(programSuites...).without("test/isolation", "test/upgrade").skip(chaosTests),
+		plain("test/operations", "test/transactions").only(browserTests + "|" + embeddedTests).serially(),
 		plain("internal/kafka").only(embeddedTests),
 	}},
 	{"race", "the packages that have goroutines, with the race detector", []call{
@@ -265,9 +278,9 @@ var all = []slice{
 		raced("internal/cli").only(edgeFailureTests).onKafka(),
 	}},
 	{"kafka-nodes", "platforms that run in the process of the test, on Apache Kafka with the race detector", []call{
-		raced("test/inprocess").skip(browserTests + "|" + embeddedTests).onKafka(),
+		raced(nodeSuites...).skip(browserTests + "|" + embeddedTests).onKafka().serially(),
 	}},
-	{"kafka-programs", "the example programs, on Apache Kafka", []call{plain("test/e2e").skip(drills).onKafka()}},
+	{"kafka-programs", "the example programs, on Apache Kafka", []call{plain(programSuites...).skip(drills).onKafka().serially()}},
 	{"oldest", "the tests that depend on the servers, on their oldest supported versions",
 		slices.Concat(oldest.kafkaCalls(), oldest.postgresCalls(), oldest.backups())},
 	// The other slices already run on the newest Apache Kafka.
@@ -294,8 +307,9 @@ var all = []slice{
 		chaos("all").only(chaosTests).skip(
 			subtests(leaders, processes, members, functions, brokers, machines, networks, unguarded, alerts, attacks)),
 	}},
-	{"drill", "disasters and operator mistakes, with their remedies", []call{plain("test/e2e").only(drills).skip(releases)}},
-	{"releases", "upgrades and rollbacks under load, and a job over a million instances", []call{plain("test/e2e").only(releases)}},
+	{"drill", "disasters and operator mistakes, with their remedies",
+		[]call{plain("test/recovery", "test/releases").only(drills).skip(releases).serially()}},
+	{"releases", "upgrades and rollbacks under load, and a job over a million instances", []call{plain("test/releases").only(releases)}},
 	{"upgrade", "the data and the programs of earlier releases, on Apache Kafka", []call{plain("test/upgrade").uncached().onKafka()}},
 	{"publishing", "a rehearsal of a release, with a local module proxy and a local npm registry",
 		[]call{plain("internal/tool/scaffold").only(publishingTests)}},
@@ -408,6 +422,9 @@ func (s slice) width() (calls, packages int) {
 func (c call) command(packages []string, width int) []string {
 	if len(c.targets) > 0 {
 		return append([]string{"make", "-s"}, c.targets...)
+	}
+	if c.serial {
+		width = 1
 	}
 	args := []string{goTool(), "test", "-C=" + c.dir(), fmt.Sprint("-p=", width), "-parallel=4", "-timeout=60m", "-vet=off", linkFlags()}
 	var tested []string

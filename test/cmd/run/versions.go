@@ -35,7 +35,7 @@ func (v versions) kafkaCalls() []call {
 	return v.require(
 		plain("internal/kafka/...", "internal/processor").skip("^Test(Simulation|Embedded)").onKafka(),
 		plain("internal/cli").only("^TestACLs$").onKafka(),
-		short("test/inprocess").only("^TestSource").onKafka(),
+		short("test/transactions").only("^TestSource").onKafka(),
 	)
 }
 
@@ -44,7 +44,7 @@ func (v versions) postgresCalls() []call {
 	return v.require(
 		short("internal/storage/...", "internal/core/pgtype", "internal/core/storageapi", "pkg/storage/...", "internal/tool/importer").
 			skip(dumpTests).onKafka(),
-		plain("test/e2e").only("^TestServers(CommandLine|KillUnderLoad|DatabaseKill|Zombie)$").onKafka(),
+		plain("test/examples", "test/recovery").only("^TestServers(CommandLine|KillUnderLoad|DatabaseKill|Zombie)$").onKafka().serially(),
 	)
 }
 
@@ -53,7 +53,7 @@ func (v versions) postgresCalls() []call {
 func (v versions) backups() []call {
 	return v.require(
 		call{packages: []string{"internal/storage/pg"}, choice: []string{"-run", dumpTests}},
-		call{packages: []string{"test/e2e"}, choice: []string{"-run", "^TestDrill(EverythingLost|PrimaryLost)$"}},
+		call{packages: []string{"test/recovery"}, choice: []string{"-run", "^TestDrill(EverythingLost|PrimaryLost)$"}},
 	)
 }
 
