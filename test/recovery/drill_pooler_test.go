@@ -104,5 +104,5 @@ func TestDrillPoolerAndKafkaWiped(t *testing.T) {
 	d.Command("platform", "update").Want(t, 0)
 	d.RefusedStart(exitRefused, "recover")
 	d.RunRecover("--yes")
-	checkRecovered(d.drill.Platform, d.ledger)
+	checkRecovered(d.Platform, d.ledger)
 }

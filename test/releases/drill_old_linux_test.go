@@ -72,7 +72,7 @@ type oldDeployment struct {
 }
 
 func (d *oldDeployment) env(c container) []string {
-	return append(d.Platform.Env(), "RKCY_NAME="+d.Name, c.goLimit)
+	return append(d.Env(), "RKCY_NAME="+d.Name, c.goLimit)
 }
 
 func (d *oldDeployment) start() *programtest.Process {

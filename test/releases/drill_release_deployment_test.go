@@ -168,7 +168,7 @@ func newDeployment(t *testing.T, first release, active string, diffs []string) *
 }
 
 func (d *deployment) env() []string {
-	return append(d.Platform.Env(), "RKCY_NAME="+d.Name, "RKCY_ACTIVE_PROCESSORS="+d.active, "RKCY_WITHOUT_PARTITION_KEY=[all]")
+	return append(d.Env(), "RKCY_NAME="+d.Name, "RKCY_ACTIVE_PROCESSORS="+d.active, "RKCY_WITHOUT_PARTITION_KEY=[all]")
 }
 
 // run runs a shell command with the program of a release.
