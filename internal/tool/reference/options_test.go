@@ -16,7 +16,8 @@ func Options(program, tool *cobra.Command) string {
 	var b strings.Builder
 	b.WriteString("# Commands\n\n" + generatedNote +
 		"Use this page to find a command. Its `--help` is the reference for its arguments and flags, as in\n" +
-		"`rpg db backup --help`. `rpg` is the example game; your own program has the same commands.\n\n" +
+		"`rpg db backup --help`. `rpg` is the example game; your own program has the same commands.\n" +
+		"Those for jobs appear only in a program that has a job.\n\n" +
 		"The exit code is 0 for success, 2 for incorrect usage, 3 if the request was refused, 4 if the platform was\n" +
 		"unavailable, 130 if the program was interrupted before it was ready, and 1 for any other failure.\n")
 
