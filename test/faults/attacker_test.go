@@ -34,6 +34,11 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
+// maxOpenRequests limits the requests that all attackers together leave open. Each may have its own connection, and a
+// process may have only so many files. At that number, those of 50 attackers are 30 s old, which is when the proxy ends a
+// stalled response. An attacker that never reads cannot notice that.
+const maxOpenRequests = 15_000
+
 // shot is a request of an attacker.
 type shot struct {
 	method  string
@@ -180,9 +185,15 @@ func (a *attacker) run(ctx context.Context, index, attackers int, opened func())
 	}
 	opened()
 	order := source(uint64(index)).Perm(len(a.shots))
+	recent := make([]context.CancelFunc, maxOpenRequests/attackers)
 	for i := 0; ctx.Err() == nil && len(order) > 0; i++ {
 		s := a.shots[order[i%len(order)]]
-		sending.Go(func() { a.results.add(s.method, a.send(ctx, a, s)) })
+		if endOldest := recent[i%len(recent)]; endOldest != nil {
+			endOldest()
+		}
+		request, end := context.WithCancel(ctx)
+		recent[i%len(recent)] = end
+		sending.Go(func() { a.results.add(s.method, a.send(request, a, s)) })
 		if i >= burst {
 			_ = supervise.Sleep(ctx, interval)
 		}
