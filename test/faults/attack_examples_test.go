@@ -266,8 +266,11 @@ func besiegeExchange(t *testing.T) (*besieged, []attack) {
 		for i := range keys {
 			keys[i] = fmt.Sprint(user, " ", i)
 		}
+		read, err := proto.Marshal(&edgev1.ReadRequest{Concern: "order", Keys: keys[:1]})
+		queued := &edgev1.Envelope{Method: edgev1.ReadService_Read_FullMethodName, Body: read}
 		return requests{
 			"Read":          &edgev1.ReadRequest{Concern: "order", Keys: keys}, // one transaction for each key
+			"Run":           &edgev1.Queue{Requests: slices.Repeat([]*edgev1.Envelope{queued}, 300)},
 			"List":          &edgev1.ListRequest{Concern: "order", OrderBy: "remaining desc", PageSize: 1000, After: []string{unknown}},
 			"Subscribe":     &edgev1.SubscribeRequest{Concern: "market", Key: "HE3", HeartbeatMs: 1},
 			"SubscribeList": &edgev1.SubscribeListRequest{Concern: "order", OrderBy: "sequence desc", Limit: 1000, HeartbeatMs: 1},
@@ -275,7 +278,7 @@ func besiegeExchange(t *testing.T) (*besieged, []attack) {
 			"SubscribeQuery":  &edgev1.SubscribeQueryRequest{Service: "exchange.v1.Exchange", Method: "PlaceOrder", HeartbeatMs: 1},
 			"GetTransaction":  &adminv1.GetTransactionRequest{Id: unknown},
 			"WaitTransaction": &adminv1.WaitTransactionRequest{Id: unknown},
-		}, nil
+		}, err
 	}, "rkcy.edge.v1", "rkcy.admin.v1")
 	return b, slices.Concat([]attack{
 		{name: "slow-lists", prepare: slowLists, send: readingAll},
