@@ -49,7 +49,7 @@ type process struct {
 	at           ready
 	conn         *grpc.ClientConn
 	shared       *edgeclient.Client
-	// oncall sees the requests that are sent to the process. It is nil for a broker.
+	// oncall sees the requests that are sent to the process. It may be nil.
 	oncall *oncall.Watch
 }
 

@@ -56,10 +56,12 @@ func tunnelReset(t *testing.T) {
 	t.Run("defaults", func(t *testing.T) { resetTunnel(t, anyOrder) })
 	t.Run("slow-standbys", func(t *testing.T) { resetTunnel(t, ownerFirst) })
 	// With the default lease, a takeover on a busy machine outlasts the lease even if it does not wait.
-	longLease := func(s *site) { s.Lease = 5 * time.Second }
-	t.Run("unaware-owner", func(t *testing.T) { resetTunnel(t, standbysFirst, longLease) })
+	t.Run("unaware-owner", func(t *testing.T) { resetTunnel(t, standbysFirst, func(s *site) { s.Lease = 5 * time.Second }) })
 	t.Run("without-"+string(failpoint.LeaseWait), func(t *testing.T) {
-		resetTunnel(t, standbysFirst, longLease, func(s *site) { s.Off = []failpoint.Switch{failpoint.LeaseWait} })
+		resetTunnel(t, standbysFirst, func(s *site) {
+			s.Off = []failpoint.Switch{failpoint.LeaseWait}
+			s.Lease = patience // nobody waits for it, and it must outlast the slowest takeover
+		})
 	})
 	t.Run("without-"+string(failpoint.LeaseCheck), func(t *testing.T) {
 		resetTunnel(t, standbysFirst, func(s *site) { s.Off = []failpoint.Switch{failpoint.LeaseCheck} })
@@ -80,10 +82,17 @@ const (
 // resetTunnel runs one variant of tunnelReset.
 func resetTunnel(t *testing.T, order rejoinOrder, change ...func(*site)) {
 	a := shared(t, append(change, defaultSession)...)
+	negativeControl := len(a.site.Off) > 0
 	brokers, throughProxy := a.throughKafka()
 	owner := a.launch("owner", node.Roles{Edge: true, Processor: true}, throughProxy, func(s *site) {
 		s.Tunnel = netip.MustParseAddrPort(freeAddr(t))
+		if negativeControl { // either timeout would make it close its partitions, perhaps before a slow takeover has ended
+			s.Session, s.SendTimeout = patience, patience
+		}
 	}).await()
+	if negativeControl {
+		owner.oncall = nil // with such a session, status cannot notice that its requests fail
+	}
 	edge := a.launch("edge", edger)
 	a.launch("storage", storer)
 	standbyBrokers, throughStandbyProxy := a.throughKafka()
@@ -110,6 +119,12 @@ func resetTunnel(t *testing.T, order rejoinOrder, change ...func(*site)) {
 	for range 5 {
 		probe.step()
 	}
+	if negativeControl {
+		testkit.Eventually(t, "the removed owner serves a stale read", func() error {
+			probe.step()
+			return l.findStaleRead()
+		})
+	}
 	brokers.link.heal()
 	testkit.Until(t, "each partition has one owner", func() bool {
 		return members(owner)+members(standbys[0])+members(standbys[1]) == len(concerns)*partitions
@@ -129,8 +144,8 @@ func resetTunnel(t *testing.T, order rejoinOrder, change ...func(*site)) {
 		t.Errorf("the partitions were assigned %d times, want once", moves)
 	}
 	owner.stop() // it must still be running
-	if len(a.site.Off) > 0 {
-		l.expectStaleReads()
+	if negativeControl {
+		noError(t, l.findStaleRead()) // the history is complete only now
 		return
 	}
 	l.verify(a, 250, edge)
@@ -174,17 +189,17 @@ func (p *readProbe) read(timeout time.Duration) (leased bool) {
 	return p.load.read(ctx, p.reader.connect(), isolation.Object{Concern: counter, Key: probeKey})
 }
 
-// expectStaleReads ends a negative control: the isolation checker must find that a read has missed an earlier write.
-func (l *load) expectStaleReads() {
+// findStaleRead returns an error unless the isolation checker finds that a read has missed an earlier write.
+func (l *load) findStaleRead() error {
 	l.t.Helper()
 	report, err := isolation.Check(l.recorder.History())
 	if err != nil {
 		l.t.Fatal(err)
 	}
-	l.t.Logf("found %v", report.Kinds())
 	if !strings.Contains(fmt.Sprint(report.Kinds()), "G-single-realtime") {
-		l.t.Error("the checker has found no stale read")
+		return fmt.Errorf("the checker has found no stale read, only %v", report.Kinds())
 	}
+	return nil
 }
 
 // frozenOwner is the scenario in which an owner resumes after a takeover, and finds reads that began after its successor's

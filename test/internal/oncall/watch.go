@@ -129,7 +129,12 @@ func (w *Watch) DialOption() grpc.DialOption {
 }
 
 // Conn is like DialOption for a client that already exists.
-func (w *Watch) Conn(c grpc.ClientConnInterface) grpc.ClientConnInterface { return watchedConn{c, w} }
+func (w *Watch) Conn(c grpc.ClientConnInterface) grpc.ClientConnInterface {
+	if w == nil {
+		return c
+	}
+	return watchedConn{c, w}
+}
 
 type watchedConn struct {
 	grpc.ClientConnInterface
