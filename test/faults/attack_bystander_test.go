@@ -23,7 +23,7 @@ const (
 
 // watchForum implements besieged.watch. Staff keep editing the busy article and the bystander's, which she follows with a
 // live query. She has another one that depends on her membership. Neither may end.
-func (b *besieged) watchForum(ctx context.Context, t *testing.T, _ int, running *sync.WaitGroup) (another func()) {
+func (b *besieged) watchForum(ctx context.Context, t *testing.T, running *sync.WaitGroup) (another func()) {
 	user, err := b.connectAs(bystander)
 	noError(t, err)
 	t.Cleanup(user.Close)
@@ -67,8 +67,11 @@ func (b *besieged) watchForum(ctx context.Context, t *testing.T, _ int, running 
 	}
 	running.Go(func() { edit(busyArticle, 100*time.Millisecond, func(int64) {}) })
 	running.Go(func() { edit(bystander, 250*time.Millisecond, delays.edit) })
+	others := measureOthers()
 	running.Go(func() {
 		<-ctx.Done()
+		// A worker measures a run by the clock. If other programs interrupt it, a small query can pass for a large one.
+		t.Logf("other programs have taken %d%% of the CPU time; above %d%%, updates are likely to be late", others(), busyPercent)
 		delays.check(t)
 	})
 	return func() {

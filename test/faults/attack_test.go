@@ -115,7 +115,7 @@ type besieged struct {
 	command        func(args ...string) *exec.Cmd
 	// watch, if not nil, opens the bystander's live queries, and checks them in the background until ctx ends. Its result
 	// opens another one.
-	watch func(ctx context.Context, t *testing.T, attackers int, running *sync.WaitGroup) (another func())
+	watch func(ctx context.Context, t *testing.T, running *sync.WaitGroup) (another func())
 	// probe, if not nil, runs the attacks that are after secrets rather than resources.
 	probe func(t *testing.T)
 
@@ -327,7 +327,7 @@ func (b *besieged) observe(t *testing.T, lasting time.Duration, attackers []*att
 	var running sync.WaitGroup
 	subscribe := func() {}
 	if b.watch != nil {
-		subscribe = b.watch(ctx, t, len(attackers), &running)
+		subscribe = b.watch(ctx, t, &running)
 	}
 	var opened atomic.Int64
 	for i, who := range attackers {

@@ -21,8 +21,8 @@ import (
 func growth(t *testing.T) {
 	events := strings.Fields("1 2 3 4 5 6 7 8")
 	s := openStadium(t, events...)
-	stop := s.sellSteadily(events)
-	defer stop()
+	counters := s.sellSteadily(events)
+	defer counters.close()
 	s.awaitCalls(100)
 	s.wantRefusal("these have no partition key: event, section,", "platform", "update", "--set", "active_processors=2")
 
@@ -51,7 +51,8 @@ func growth(t *testing.T) {
 		}
 		return nil
 	})
-	s.awaitCalls(200) // the transactions that met the takeover end meanwhile
+	s.awaitCalls(200)
+	counters.awaitRunning(t) // a transaction that has met the takeover may still hop
 
 	const hops, commits = "rkcy_hops_total{", `rkcy_transactions_total{code="OK"`
 	hopsBefore, commitsBefore := s.counters(hops), s.counters(commits)
@@ -65,30 +66,57 @@ func growth(t *testing.T) {
 	if hopsAfter != hopsBefore {
 		t.Errorf("the hops of the workers have grown from %v to %v", hopsBefore, hopsAfter)
 	}
-	stop()
+	counters.close()
 	s.awaitCalls(0)
 	s.audit()
 	s.verify()
 }
 
-// sellSteadily starts buyers who hold and pay for seats, one after another at each of 64 counters. The result stops them.
-func (s *stadium) sellSteadily(events []string) (stop func()) {
+// ticketCounters each serve one buyer after another.
+type ticketCounters struct {
+	// next numbers the buyers' requests, of which there are total.
+	next  atomic.Int64
+	total int
+	// served counts the finished requests of each counter.
+	served  [64]atomic.Int64
+	serving sync.WaitGroup
+}
+
+// awaitRunning waits until the buyers who are at a counter now have left.
+func (c *ticketCounters) awaitRunning(t *testing.T) {
+	t.Helper()
+	var before []int64
+	for i := range c.served {
+		before = append(before, c.served[i].Load())
+	}
+	for i, n := range before {
+		testkit.Until(t, "each counter finishes its sale", func() bool { return c.served[i].Load() > n })
+	}
+}
+
+// close admits no further buyers, and waits for the others.
+func (c *ticketCounters) close() {
+	c.next.Store(int64(c.total))
+	c.serving.Wait()
+}
+
+// sellSteadily starts buyers who hold and pay for seats. There are enough of them for seven minutes at the pace of the
+// payments, and they take about two thirds of the seats.
+func (s *stadium) sellSteadily(events []string) *ticketCounters {
 	// Each event has its own buyers, because the audit applies the limit per person to the whole stadium.
 	requests := make([][]sale.Request, len(events))
 	for i, event := range events {
 		var err error
-		requests[i], err = sale.Requests(s.tokens, event+" ", sale.Seats/len(events)/sale.MaxTickets/2, source(0))
+		requests[i], err = sale.Requests(s.tokens, event+" ", sale.Seats/len(events)/sale.MaxTickets, source(0))
 		if err != nil {
 			s.t.Fatal(err)
 		}
 	}
-	total := len(events) * len(requests[0])
-	var next atomic.Int64
-	var counters sync.WaitGroup
-	for counter := range 64 {
-		counters.Go(func() {
+	c := &ticketCounters{total: len(events) * len(requests[0])}
+	for counter := range c.served {
+		c.serving.Go(func() {
 			conn := s.clients[counter%len(s.clients)]
-			for i := int(next.Add(1)); i < total; i = int(next.Add(1)) {
+			for i := int(c.next.Add(1)); i < c.total; i = int(c.next.Add(1)) {
 				r := requests[i%len(events)][i/len(events)]
 				r.Event = events[i%len(events)]
 				// Both releases share one .proto file, so its methods lack the option from which the client would take this.
@@ -96,13 +124,11 @@ func (s *stadium) sellSteadily(events []string) (stop func()) {
 				if order := s.crowd.Hold(ctx, conn, r); order != nil {
 					s.crowd.Checkout(ctx, conn, r, order)
 				}
+				c.served[counter].Add(1)
 			}
 		})
 	}
-	return func() {
-		next.Store(int64(total))
-		counters.Wait()
-	}
+	return c
 }
 
 // awaitCalls waits until n further calls have been answered. It fails the test if any call so far was not.
@@ -136,12 +162,21 @@ func (s *stadium) publish(settings string) {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	out, err := s.command("platform", "update").CombinedOutput()
-	if err != nil {
-		s.t.Fatalf("platform update: %v\n%s", err, out)
-	}
-	s.t.Logf("platform update: %s", out)
-	s.awaitCalls(100)
+	// A repartitioning gives up if it does not fit into the processors' pause, whose length is fixed. That is a failure
+	// unless other programs have taken the machine during that very attempt.
+	testkit.Eventually(s.t, "an update has enough CPU time for its pause", func() error {
+		others := measureOthers()
+		out, err := s.command("platform", "update").CombinedOutput()
+		taken := others()
+		excused := taken > busyPercent && strings.Contains(string(out), "nothing was changed, try again: processors pause for at most")
+		report := fmt.Sprintf("platform update, while other programs took %d%% of the CPU time: %v\n%s", taken, err, out)
+		if err != nil && !excused {
+			s.t.Fatal(report)
+		}
+		s.t.Log(report)
+		s.awaitCalls(100)
+		return err
+	})
 }
 
 // wantRefusal runs a command, which must fail with the given reason.
