@@ -54,7 +54,7 @@ func growth(t *testing.T) {
 	s.awaitCalls(200)
 	counters.awaitRunning(t) // a transaction that has met the takeover may still hop
 
-	const hops, commits = "rkcy_hops_total{", `rkcy_transactions_total{code="OK"`
+	const hops, commits = "rkcy_hops_total ", `rkcy_transactions_total{code="OK"`
 	hopsBefore, commitsBefore := s.counters(hops), s.counters(commits)
 	s.awaitCalls(600)
 	hopsAfter, commitsAfter := s.counters(hops), s.counters(commits)

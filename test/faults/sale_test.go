@@ -189,7 +189,7 @@ func (s *stadium) launch(i int) {
 	})
 }
 
-// metric returns the sum of the series of process i whose text begins with prefix.
+// metric returns the sum of the series of process i whose text begins with prefix. There must be some.
 func (s *stadium) metric(i int, prefix string) (sum float64, err error) {
 	response, err := http.Get("http://" + s.metricsAddrs[i] + "/metrics")
 	if err != nil {
@@ -197,6 +197,9 @@ func (s *stadium) metric(i int, prefix string) (sum float64, err error) {
 	}
 	defer response.Body.Close()
 	text, err := io.ReadAll(response.Body)
+	if err == nil && !strings.Contains(string(text), "\n"+prefix) {
+		return 0, fmt.Errorf("process %d has no series that begins with %q", i, prefix)
+	}
 	for line := range strings.Lines(string(text)) {
 		if fields := strings.Fields(line); strings.HasPrefix(line, prefix) {
 			value, parseErr := strconv.ParseFloat(fields[len(fields)-1], 64)
