@@ -3,6 +3,8 @@ package jsonfield
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
+	"regexp"
 	"strconv"
 	"strings"
 
@@ -41,6 +43,18 @@ func Unmarshal(data []byte, m proto.Message, ignoreUnknown bool) ([]byte, error)
 		return true
 	})
 	return r.out, nil
+}
+
+// errorPosition matches the start of protojson's errors.
+var errorPosition = regexp.MustCompile(`^proto:[ \x{a0}]|\(line \d+:\d+\):[ \x{a0}]`)
+
+// UnmarshalAssembled is protojson.Unmarshal and CheckNumbers for JSON that a program has assembled from a person's input.
+// Its errors name no position, because that person has never seen the JSON.
+func UnmarshalAssembled(data []byte, m proto.Message) error {
+	if err := protojson.Unmarshal(data, m); err != nil {
+		return errors.New(errorPosition.ReplaceAllString(err.Error(), ""))
+	}
+	return CheckNumbers(data, m.ProtoReflect().Descriptor())
 }
 
 // rewriter copies valid JSON into a form that protojson accepts. That form cannot express every path, so each mask

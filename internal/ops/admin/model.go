@@ -5,11 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"regexp"
 	"strings"
 	"unicode/utf8"
 
-	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
@@ -122,15 +120,9 @@ func (m *Model) isKeyPart(name string) bool {
 	return false
 }
 
-// jsonPosition matches the start of protojson's errors. Their position refers to JSON that the admin may never have seen.
-var jsonPosition = regexp.MustCompile(`^proto:[ \x{a0}]|\(line \d+:\d+\):[ \x{a0}]`)
-
 func (m *Model) unmarshal(object []byte) (proto.Message, error) {
 	instance := m.empty()
-	if err := protojson.Unmarshal(object, instance); err != nil {
-		return nil, errors.New(jsonPosition.ReplaceAllString(err.Error(), ""))
-	}
-	return instance, jsonfield.CheckNumbers(object, m.message)
+	return instance, jsonfield.UnmarshalAssembled(object, instance)
 }
 
 func errNoField(message protoreflect.MessageDescriptor, name string) error {

@@ -11,7 +11,6 @@ import (
 	"strings"
 	"unicode"
 
-	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
@@ -260,9 +259,6 @@ func (c *column) parseJSONString(d draft, text string, exact bool) (protoreflect
 	return c.parseJSON(d, string(quoted), exact)
 }
 
-// jsonPosition matches the start of protojson's errors. Their position is not one in the file.
-var jsonPosition = regexp.MustCompile(`^proto:[ \x{a0}]|\(line \d+:\d+\):[ \x{a0}]`)
-
 // parseJSON accepts the field's standard JSON form.
 func (c *column) parseJSON(d draft, text string, _ bool) (protoreflect.Value, error) {
 	isDatabaseArray := c.field.IsList() && strings.HasPrefix(text, "{") // PostgreSQL's {} is valid JSON, but no list
@@ -271,10 +267,7 @@ func (c *column) parseJSON(d draft, text string, _ bool) (protoreflect.Value, er
 	}
 	holder := c.holder(d)
 	object := fmt.Appendf(nil, "{%q:%s}", c.field.TextName(), text)
-	if err := protojson.Unmarshal(object, holder.Interface()); err != nil {
-		return noValue, errors.New(jsonPosition.ReplaceAllString(err.Error(), ""))
-	}
-	if err := jsonfield.CheckNumbers(object, holder.Descriptor()); err != nil || !holder.Has(c.field) {
+	if err := jsonfield.UnmarshalAssembled(object, holder.Interface()); err != nil || !holder.Has(c.field) {
 		return noValue, err
 	}
 	if strings.Contains(text, `\u0000`) {
