@@ -11,6 +11,8 @@ import (
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 )
 
 // startsJSON matches an object, or an array of them. A title such as "[Stock]" is neither.
@@ -127,8 +129,7 @@ func (c *column) parseMember(d draft, raw json.RawMessage) (protoreflect.Value, 
 		if err := json.Unmarshal(raw, &text); err != nil {
 			return noValue, err
 		}
-		if strings.ContainsRune(text, utf8.RuneError) && !bytes.ContainsRune(raw, utf8.RuneError) &&
-			!bytes.Contains(bytes.ToLower(raw), []byte(`\ufffd`)) {
+		if frame.CheckEscapes(raw) != nil { // package json has replaced it with U+FFFD
 			return noValue, errors.New("it has half of a surrogate pair; restore or remove that character")
 		}
 		return c.parse(d, text, true)
