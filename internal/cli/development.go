@@ -33,6 +33,14 @@ func (f *runFlags) develop(cfg *platformfile.Config, dir string) {
 	}
 }
 
+// developWithLocalRun calls develop if the process joins an embedded run that is in development mode. cfg alone cannot tell
+// that, because the run may have been given another platform file, or overrides.
+func (f *runFlags) developWithLocalRun(app node.Application, cfg *platformfile.Config) {
+	if at, joins := f.file.localRun(app); joins && at.Development {
+		f.develop(cfg, "."+app.Name)
+	}
+}
+
 // developmentDir returns service.Host.DevelopmentDir. A process is in development only if it has a development key. Any
 // caller is then an admin, so a convenience such as a logged link reveals nothing more. --embedded alone does not
 // count, because a platform on one machine runs in production with it.

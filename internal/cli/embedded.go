@@ -56,7 +56,8 @@ func startEmbedded(ctx context.Context, app node.Application, f runFlags, logger
 	if err := e.startDatabase(ctx, dir, logger, progress); err != nil {
 		return nil, err
 	}
-	if err := writeReady(e.serversPath, Addresses{Kafka: e.bootstrap, Postgres: e.dsn, PID: os.Getpid()}); err != nil {
+	at := Addresses{Kafka: e.bootstrap, Postgres: e.dsn, PID: os.Getpid(), Development: f.devKey != ""}
+	if err := writeReady(e.serversPath, at); err != nil {
 		return nil, errors.Join(err, e.stop())
 	}
 	return e, nil

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -173,6 +174,33 @@ func TestEmbeddedRunDevelopsOnlyIfPrivateAndOpen(t *testing.T) {
 		}
 		if args := childArgs(roleProcess, serveConfig{cfg: cfg, flags: f}); slices.Contains(args, "--dev-key") != want {
 			t.Errorf("with the edge %s, a processor's process gets %v", edge, args)
+		}
+	}
+}
+
+// The embedded run may be production, with authentication that the platform file of the joining process lacks.
+func TestJoiningProcessDevelopsOnlyIfLocalRunDoes(t *testing.T) {
+	const dsn = "postgres://game@127.0.0.1:1/game"
+	t.Chdir(t.TempDir())
+	t.Setenv(platformfile.EnvKafkaBootstrap, "")
+	t.Setenv(platformfile.EnvPostgresDSN, "")
+	app := node.Application{Name: "game", Embedded: brokerOnly{}}
+	for _, key := range []string{"", filepath.Join(".game", devKeyFile)} {
+		cfg, err := platformfile.Parse([]byte("name: game\nconcerns: [{name: player}]\nedge: {}"), "file")
+		if err != nil {
+			t.Fatal(err)
+		}
+		e, err := startEmbedded(t.Context(), app, runFlags{dataDir: ".game", devKey: key, file: fileFlags{postgres: dsn}}, nil, io.Discard)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var joining runFlags
+		joining.developWithLocalRun(app, &cfg)
+		if joining.devKey != key {
+			t.Errorf("the run has the development key %q, and a process that joins it has %q", key, joining.devKey)
+		}
+		if err := e.stop(); err != nil {
+			t.Fatal(err)
 		}
 	}
 }

@@ -178,6 +178,8 @@ type Addresses struct {
 	// Metrics is the address that Prometheus scrapes.
 	Metrics string `json:"metrics,omitempty"`
 	PID     int    `json:"pid"`
+	// Development is true if the process is in development mode.
+	Development bool `json:"development,omitempty"`
 	// encrypted is set if the edge and the portal require TLS.
 	encrypted bool
 }
@@ -231,8 +233,8 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 	}
 	if f.roles.parentServers {
 		useEmbeddedServers(&cfg, os.Getenv(platformfile.EnvKafkaBootstrap), os.Getenv(platformfile.EnvPostgresDSN))
-	} else if _, joins := f.file.localRun(app); joins {
-		f.develop(&cfg, "."+app.Name)
+	} else if !f.embedded {
+		f.developWithLocalRun(app, &cfg)
 	}
 	note := ""
 	if f.embedded {
@@ -467,6 +469,7 @@ func awaitIndexes(ctx context.Context, n *node.Node, logger *slog.Logger) {
 // those paths are set, and prints them in the "ready" line.
 func (s *serveConfig) announce(at Addresses) error {
 	at.Kafka, at.PID, at.encrypted = s.cfg.GetKafka().GetBootstrap(), os.Getpid(), s.cfg.Encrypts()
+	at.Development = s.flags.devKey != ""
 	if r := s.node.Roles; r.Processor || r.Storage || r.Portal {
 		at.Postgres = s.cfg.Primary().GetDsn()
 	}
