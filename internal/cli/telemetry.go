@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"io"
 	"log/slog"
 	"net"
@@ -60,9 +61,12 @@ func (f *telemetryFlags) start(ctx context.Context, s *serveConfig) (*otelexport
 	}
 	cfg := f.config(name)
 	cfg.Logger = s.node.Logger
-	cfg.RequireAdmin = func(r *http.Request) error { return node.RequireAdmin(s.node.Platform.File, r, s.node.Logger) }
-	if s.node.MayHaveOnlyTokens() { // callers are then authenticated, but nobody is an admin
-		cfg.RequireAdmin = nil
+	cfg.RequireAdmin = func(r *http.Request) error {
+		if s.node.MayHaveOnlyTokens() {
+			return errors.New("profiles are only for admins, and the application's own tokens identify none; " +
+				`create an API key with "platform key", and set edge.auth.keys in the platform file`)
+		}
+		return node.RequireAdmin(s.node.Platform.File, r, s.node.Logger)
 	}
 	p, err := otelexport.Start(ctx, cfg)
 	if err != nil {

@@ -1,12 +1,18 @@
 package cli
 
 import (
+	"io"
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/cli/program"
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
+	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/pkg/service"
 )
 
 func TestTelemetryFlags(t *testing.T) {
@@ -30,5 +36,41 @@ func TestTelemetryFlags(t *testing.T) {
 	}
 	if got := (&telemetryFlags{metrics: "127.0.0.1:0"}).args(roleStorage); !slices.Equal(got, []string{"--metrics-listen", "127.0.0.1:0"}) {
 		t.Errorf("%q", got)
+	}
+}
+
+func TestProfilesAreRefusedIfOnlyTokensMayAuthenticate(t *testing.T) {
+	file, err := platformfile.Parse([]byte("name: game\nconcerns: [{name: player}]"), "file")
+	if err != nil {
+		t.Fatal(err)
+	}
+	open := func(service.Host) (service.Opened, error) { return service.Opened{}, nil }
+	mayIssue := node.Application{Services: []node.Service{{Open: open}}}
+	for name, c := range map[string]struct {
+		node    node.Config
+		refused bool
+	}{
+		"no service has Open": {node.Config{Platform: file}, false},
+		"a service has Open":  {node.Config{Platform: file, Application: mayIssue}, true},
+		"development mode":    {node.Config{Platform: file, Application: mayIssue, DevTokens: devtoken.New()}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := telemetryFlags{metrics: "127.0.0.1:0"}
+			p, err := f.start(t.Context(), &serveConfig{node: c.node})
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer p.Close(t.Context())
+			response, err := http.Get("http://" + p.Addr() + "/debug/pprof/goroutine")
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer response.Body.Close()
+			body, _ := io.ReadAll(response.Body)
+			served, namesRemedy := response.StatusCode == http.StatusOK, strings.Contains(string(body), "edge.auth.keys")
+			if served == c.refused || namesRemedy != c.refused {
+				t.Errorf("got %s: %.200q", response.Status, body)
+			}
+		})
 	}
 }
