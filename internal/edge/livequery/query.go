@@ -40,8 +40,8 @@ type query struct {
 	takeover <-chan struct{}
 	// timeout limits a run.
 	timeout supervise.Backoff
-	// cost is the price of the last run that a worker has admitted.
-	cost time.Duration
+	// size follows from the runs that a worker has admitted.
+	size size
 
 	// hub.mu guards the remaining fields.
 	key queryKey
@@ -66,7 +66,7 @@ type query struct {
 	trying time.Time
 	// sources has the feeds of the Concerns in the last read set.
 	sources []*changefeed.Feed
-	// lane is for the next rerun, according to cost.
+	// lane is for the next rerun, according to size.
 	lane *lane
 	// instances is the size of the last read set.
 	instances int

@@ -59,9 +59,9 @@ func (q *query) run(ctx context.Context, payer *Watcher, why rkcyv1.LiveRun) (er
 	defer func() {
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		q.lane = h.large
-		if q.cost <= budget.SmallRun {
-			q.lane = h.small
+		q.lane = h.small
+		if q.size.large {
+			q.lane = h.large
 		}
 		if err == nil {
 			return
@@ -125,14 +125,15 @@ func (q *query) execute(ctx context.Context, payer budget.Account, o origin, why
 	defer cancel()
 	done, reads, err := q.hub.cfg.Run(txnctx.WithRequest(txn.WithCaller(ctx, o.caller), o.method, o.from), q.step, why)
 	if err == nil || reads.GetWorkNs() > 0 { // a refusal says nothing about the cost, but any other error does
-		q.cost = time.Duration(reads.GetWorkNs())
+		cost := time.Duration(reads.GetWorkNs())
 		if done != nil {
-			q.cost += budget.Bytes(len(done.Value))
+			cost += budget.Bytes(len(done.Value))
 		}
+		q.size.record(cost)
 		if chargedHere && why == rkcyv1.LiveRun_LIVE_RUN_FIRST { // it is a request, and so can overdraw the budget
-			payer.Charge(q.cost)
+			payer.Charge(cost)
 		} else if chargedHere {
-			payer.ChargeRerun(q.cost)
+			payer.ChargeRerun(cost)
 		}
 	}
 	if why != rkcyv1.LiveRun_LIVE_RUN_FIRST { // the rate of requests limits first runs

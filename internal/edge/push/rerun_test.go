@@ -128,6 +128,29 @@ func TestRerunsOfOthersDoNotDelayBystander(t *testing.T) {
 	}
 }
 
+func TestPreemptedRunDoesNotPutBystanderBehindLargeReruns(t *testing.T) {
+	withCallers(t, func(t *testing.T, c callers) {
+		const small, preempted = 100 * time.Microsecond, 1800 * time.Microsecond
+		c.startWorker(map[string]time.Duration{"hot": 20 * time.Millisecond, "k": small})
+		c.log.change(t, "hot", 1)
+		ann := c.watch(user("ann"))
+		c.want(ann, "\x01")
+		for i := range 1000 {
+			c.want(c.watchKey(user(fmt.Sprint("user", i%10)), "hot", fmt.Sprint("Show", i)), "\x01")
+		}
+		c.log.processor.setAfter(func(_ context.Context, result *txn.Result, reads *rkcyv1.ReadSet) error {
+			if reads.GetWorkNs() == small.Nanoseconds() && result.Version%3 == 0 {
+				reads.WorkNs = preempted.Nanoseconds()
+			}
+			return nil
+		})
+		defer c.keepChanging("hot")()
+		if took := c.slowestUpdate(ann); took > 150*time.Millisecond {
+			t.Errorf("an update took %v", took)
+		}
+	})
+}
+
 func TestSubscriberWithLongLineDoesNotDelaySharedQuery(t *testing.T) {
 	withCallers(t, func(t *testing.T, c callers) {
 		c.startWorker(map[string]time.Duration{"hot": 20 * time.Millisecond, "k": 5 * time.Millisecond})
