@@ -20,8 +20,8 @@ import (
 	edgeclient "github.com/rocketcycle/rocketcycle/pkg/edge/client"
 )
 
-// The scenarios of this file lose one machine of a deployment that has all default settings. They produce the table in
-// docs/performance.md#losing-a-machine.
+// The scenarios of this file lose one machine of a deployment that has all default settings. They print how long each
+// loss delays requests.
 
 var repeats = flag.Int("repeats", 1, "number of faults of each kind in the scenarios broker-loss and host-loss")
 
