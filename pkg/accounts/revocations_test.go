@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/pkg/accounts"
 	pb "github.com/rocketcycle/rocketcycle/pkg/accounts/internal/proto/rkcy/accounts/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
@@ -52,8 +53,12 @@ func TestEdgeStartsAfterManyLogouts(t *testing.T) {
 			page.Id = "latest"
 		}
 		writes.Go(func() error {
-			_, err := txn.Do(t.Context(), f, pb.RevocationPageUpsert(page, txn.AllFields))
-			return err
+			for { // on a busy machine, flow control makes a write wait, and then refuses it
+				_, err := txn.Do(t.Context(), f, pb.RevocationPageUpsert(page, txn.AllFields))
+				if err == nil || !audit.IsShed(err) {
+					return err
+				}
+			}
 		})
 	}
 	if err := writes.Wait(); err != nil {
