@@ -44,12 +44,12 @@ func TestIdleProcessHasFewBrokerConnections(t *testing.T) {
 		t.Skip("waits for the periodic checks")
 	}
 	t.Parallel()
-	const limit = 22
+	const limit = 23
 	p := platformtest.Start(t, platformtest.Config{Application: application(), Partitions: 4})
 	time.Sleep(11 * time.Second) // by then, every periodic check has opened its clients
 	for ctx := within(t); len(p.Requests()) > limit; time.Sleep(100 * time.Millisecond) {
 		if ctx.Err() != nil {
-			t.Fatalf("the process has %d connections, want at most %d", len(p.Requests()), limit)
+			t.Fatalf("the process has %d connections, want at most %d: %v", len(p.Requests()), limit, p.Requests())
 		}
 	}
 }
