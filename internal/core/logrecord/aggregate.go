@@ -253,8 +253,11 @@ func AggregateChanges(lists ...[]Record) []Record { return AggregateChangesIn(ni
 func AggregateChangesIn(buffer []byte, lists ...[]Record) (out []Record) {
 	for rest := slices.Concat(ByPartition(lists)...); len(rest) > 0; {
 		first, taken, start := rest[0], load{}, len(buffer)
-		for _, r := range rest {
-			if r.Partition != first.Partition || r.Topic != first.Topic || !canAggregate(r) || !taken.add(r) {
+		for i, r := range rest {
+			// A journal's tail can repeat changes. Readers recognize the copy of their last change only by its offset,
+			// so it must not share a record with the original; see Sequence.IsDuplicate.
+			repeats := i > 0 && r.Sequence != 0 && r.Sequence <= rest[i-1].Sequence
+			if repeats || r.Partition != first.Partition || r.Topic != first.Topic || !canAggregate(r) || !taken.add(r) {
 				break
 			}
 		}
