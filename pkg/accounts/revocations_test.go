@@ -1,6 +1,7 @@
 package accounts_test
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -39,6 +40,8 @@ func TestEdgeStartsAfterManyLogouts(t *testing.T) {
 	f.post(t, "/auth/logout", ended.with(nil)).want(t, ok)
 	oldest := f.Committed(pb.RevocationPageConcern)["latest"].(*pb.RevocationPage)
 	expires := timestamppb.New(f.clock.Now().Add(time.Hour))
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
+	defer cancel()
 	var writes errgroup.Group
 	writes.SetLimit(50)
 	for n := range 1001 {
@@ -54,8 +57,8 @@ func TestEdgeStartsAfterManyLogouts(t *testing.T) {
 		}
 		writes.Go(func() error {
 			for { // on a busy machine, flow control makes a write wait, and then refuses it
-				_, err := txn.Do(t.Context(), f, pb.RevocationPageUpsert(page, txn.AllFields))
-				if err == nil || !audit.IsShed(err) {
+				_, err := txn.Do(ctx, f, pb.RevocationPageUpsert(page, txn.AllFields))
+				if err == nil || !audit.IsShed(err) || ctx.Err() != nil {
 					return err
 				}
 			}
