@@ -140,6 +140,7 @@ func split(to []Record, aggregate Record) ([]Record, error) {
 		}
 		r := aggregate
 		r.Key, r.Value, r.Headers, r.more = []byte{}, []byte{}, slices.Clip(aggregate.Headers), true
+		r.sharesNumber = aggregate.Sequence != 0
 		to = append(to, r)
 		return fields(value, to[len(to)-1].decodeField)
 	})
@@ -175,6 +176,7 @@ func (r *Record) decodeField(field protowire.Number, value []byte) error {
 		r.Value = value
 	case fieldNumber:
 		r.Sequence, _ = protowire.ConsumeVarint(value)
+		r.sharesNumber = false
 	case fieldTime:
 		if ms, _ := protowire.ConsumeVarint(value); ms != 0 {
 			r.Time = time.UnixMilli(int64(ms))
@@ -253,11 +255,8 @@ func AggregateChanges(lists ...[]Record) []Record { return AggregateChangesIn(ni
 func AggregateChangesIn(buffer []byte, lists ...[]Record) (out []Record) {
 	for rest := slices.Concat(ByPartition(lists)...); len(rest) > 0; {
 		first, taken, start := rest[0], load{}, len(buffer)
-		for i, r := range rest {
-			// A journal's tail can repeat changes. Readers recognize the copy of their last change only by its offset,
-			// so it must not share a record with the original; see Sequence.IsDuplicate.
-			repeats := i > 0 && r.Sequence != 0 && r.Sequence <= rest[i-1].Sequence
-			if repeats || r.Partition != first.Partition || r.Topic != first.Topic || !canAggregate(r) || !taken.add(r) {
+		for _, r := range rest {
+			if r.Partition != first.Partition || r.Topic != first.Topic || !canAggregate(r) || !taken.add(r) {
 				break
 			}
 		}

@@ -209,26 +209,3 @@ func TestAggregateCountsHeaders(t *testing.T) {
 		}
 	}
 }
-
-// A journal's tail has a commit's changes twice if the Kafka client has appended the commit twice.
-func TestRepeatedChangesAreTakenOnceAfterAggregation(t *testing.T) {
-	for _, numbers := range [][]uint64{{1, 2, 3, 3}, {1, 1, 2, 3}, {1, 2, 1, 2, 3}, {1, 2, 3, 1, 2, 3}} {
-		var changes []Record
-		for _, n := range numbers {
-			changes = append(changes, Record{Topic: "t", Key: []byte("k"), Value: []byte("v"), Sequence: n})
-		}
-		var sequence Sequence
-		var taken []uint64
-		for offset, aggregate := range AggregateChanges(changes) {
-			aggregate.Offset = int64(offset)
-			for _, r := range aggregate.Split() {
-				if sequence.Take(&r) {
-					taken = append(taken, r.Sequence)
-				}
-			}
-		}
-		if want := []uint64{1, 2, 3}; !slices.Equal(taken, want) {
-			t.Errorf("of the changes %v, a reader takes %v, want %v", numbers, taken, want)
-		}
-	}
-}

@@ -50,6 +50,8 @@ type Record struct {
 	Aggregatable bool
 	// more is set if further records with the same offset follow.
 	more bool
+	// sharesNumber is set for an inner record that has the Sequence of its aggregated record, instead of its own.
+	sharesNumber bool
 	// Sequence is the sequence number of the record among those that Writer sends to the
 	// partition, or 0 if it has none. Receivers use it to drop duplicates. The idempotent
 	// producer is not enough: librdkafka resends under a new producer epoch after a timeout,
@@ -75,6 +77,10 @@ func (r *Record) Next() int64 {
 	}
 	return r.Offset + 1
 }
+
+// SharesNumberAt reports whether r is one of the records that share the number of the aggregated record at an offset.
+// Any other record with the same number as the one at that offset is a copy, even within one aggregated record.
+func (r *Record) SharesNumberAt(offset int64) bool { return r.sharesNumber && r.Offset == offset }
 
 // Header returns the value of a header, or "" if the record has none with that name.
 func (r *Record) Header(name string) string {

@@ -23,8 +23,7 @@ type Sequence struct {
 	started bool
 	// last is the number of the last accepted record.
 	last uint64
-	// offset is the offset of the last accepted record. The records in an aggregated record can
-	// share both sequence number and offset.
+	// offset is the offset of the last accepted record; see Record.SharesNumberAt.
 	offset int64
 }
 
@@ -36,7 +35,7 @@ func (s *Sequence) Last() uint64 { return s.last }
 
 // IsDuplicate reports whether r was accepted before.
 func (s *Sequence) IsDuplicate(r *Record) bool {
-	return r.Sequence != 0 && (r.Sequence < s.last || r.Sequence == s.last && r.Offset != s.offset)
+	return r.Sequence != 0 && (r.Sequence < s.last || r.Sequence == s.last && !r.SharesNumberAt(s.offset))
 }
 
 // Take reports whether r is the next record, and advances if so. A record that is neither next

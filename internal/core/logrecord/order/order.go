@@ -26,8 +26,8 @@ type source struct {
 // history holds the sequence numbers received from one source.
 type history struct {
 	set Set
-	// last and offset are the sequence number and offset of the most recently accepted record. A
-	// record that matches both is part of the same aggregated record, so it is not a duplicate.
+	// last and offset are the sequence number and offset of the most recently accepted record; see
+	// logrecord.Record.SharesNumberAt.
 	last   uint64
 	offset int64
 }
@@ -46,7 +46,7 @@ func (o *Once) Take(r *logrecord.Record) bool {
 		n = &history{}
 		o.sources[from] = n
 	}
-	if r.Sequence == n.last && r.Offset == n.offset {
+	if r.Sequence == n.last && r.SharesNumberAt(n.offset) {
 		return true
 	}
 	if !n.set.Add(r.Sequence) {

@@ -38,8 +38,7 @@ func TestOnce(t *testing.T) {
 	}
 }
 
-// Each sequence number is accepted once per writer and partition, in any order. Inner records that
-// share a sequence number and an offset are all accepted.
+// Each sequence number is accepted once per writer and partition, in any order.
 func TestOnceSeparatesWritersAndPartitions(t *testing.T) {
 	var o order.Once
 	type id struct {
@@ -53,8 +52,6 @@ func TestOnceSeparatesWritersAndPartitions(t *testing.T) {
 		at := id{r.Partition, r.Writer, r.Sequence}
 		if got := o.Take(&r); got == had[at] {
 			t.Fatalf("%+v: %v, though it was taken before: %v", at, got, had[at])
-		} else if got && !o.Take(&r) {
-			t.Fatalf("%+v: the second inner record was rejected", at)
 		}
 		had[at] = true
 	}
