@@ -188,7 +188,7 @@ func (c *committer) close() {
 func (c *committer) commit(b *engine.Batch) error {
 	s := &committedBatch{batch: b}
 	if !b.IsEmpty() { // an empty batch still passes through the stages, for its report or its checkpoint
-		b.Offset = c.journal.Next() // lets a takeover recognize an old commit that the Kafka client has appended again
+		b.Offset = c.journal.Next() // lets a takeover recognize a commit that the Kafka client has appended again
 		value := b.Marshal(c.buffer[:0])
 		// A share above the semaphore's size could never be acquired.
 		s.bytes = min(int64(len(value)+b.UnrecordedBytes()), maxUndeliveredBytes)

@@ -93,11 +93,10 @@ func replayJournal(
 	return resend(ctx, p, t)
 }
 
-// resend sends the effects of a tail, each kind once the previous one is acknowledged. As in the committer, outcome
-// records, which are changes, wait for the commit markers, which are messages, and state records wait for the changes.
+// resend sends the effects of a tail, each kind once the previous one is acknowledged.
 func resend(ctx context.Context, p *kafka.Producer, t *engine.Tail) (map[logrecord.TopicPartition]int64, error) {
 	last := map[logrecord.TopicPartition]int64{}
-	for _, records := range [][]logrecord.Record{t.Messages, logrecord.AggregateChanges(t.Changes), t.State, t.Responses} {
+	for _, records := range t.Stages() {
 		offsets, err := p.DeliverPaced(ctx, records)
 		if err != nil {
 			return nil, err

@@ -17,8 +17,8 @@ type Batch struct {
 	// Submissions lists the records that were sent directly to this worker, bypassing the process topic, and
 	// that the batch has processed.
 	Submissions []*Submission
-	// Offset is the end offset of the journal before this batch is appended. The caller sets it
-	// before calling Marshal.
+	// Offset is the end offset of the journal before this batch is appended. The caller must set it
+	// before calling Marshal, because a Tail takes a commit whose offset does not rise for a copy.
 	Offset int64
 
 	// Report, if not nil, goes to the cut topic once the Messages of this and all earlier batches

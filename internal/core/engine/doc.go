@@ -23,7 +23,7 @@
 //	// After either: while e.Halted(), write e.PoisonCandidates and call e.Resume().
 //	// Run each of e.Loads() in the background, and pass it to a later Step.
 //	b, err := e.Ready(checkpoint)
-//	// Append b.Marshal(nil) to the journal. This is the commit point.
+//	// Set b.Offset, and append b.Marshal(nil) to the journal. This is the commit point.
 //	calls := e.Committed()
 //	// Start the calls. Send b.Messages, then b.Responses; send b.Changes and b.StateRecords.
 //	checkpoints := e.Delivered(b, last, position)

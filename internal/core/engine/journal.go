@@ -65,10 +65,10 @@ func (b *Batch) Marshal(to []byte) []byte {
 }
 
 // Tail is the end of a writer's journal: the batches whose effects may not have been sent. The next
-// owner of any of the writer's partitions resends Messages, Changes, State and Responses, in that order,
-// including those of other partitions. Receivers drop duplicates.
+// owner of any of the writer's partitions resends them all, including those of other partitions; see Stages.
+// Receivers drop duplicates.
 type Tail struct {
-	from  int64                                 // offset in the journal at which the tail begins
+	next  int64                                 // lowest Batch.Offset that a new commit can have
 	parts map[logrecord.TopicPartition]position // last position of each partition
 	Effects
 	State []logrecord.Record // the newest record of each key
@@ -82,21 +82,23 @@ type stateAt struct {
 
 // NewTail returns an empty tail that begins at an offset of the journal.
 func NewTail(from int64) *Tail {
-	return &Tail{from: from, parts: map[logrecord.TopicPartition]position{}, at: map[stateAt]int{}}
+	return &Tail{next: from, parts: map[logrecord.TopicPartition]position{}, at: map[stateAt]int{}}
 }
 
-// Add adds the value of the writer's next journal record.
+// Add adds the value of the writer's next journal record, unless it repeats an earlier one.
 func (t *Tail) Add(value []byte) error {
 	c := &rkcyv1.Commit{}
 	if err := proto.Unmarshal(value, c); err != nil {
 		return fmt.Errorf("the journal record is not a valid commit: %w", err)
 	}
-	if c.GetOffset() < t.from {
-		// This commit precedes the checkpoint, but the Kafka client has appended it a second time. Ignore it.
-		// Replaying it could restore a lock that has since been released: a lock that is acquired and released
-		// between two checkpoints leaves no tombstone in the state topic to override the replayed record.
+	// A writer begins a commit only after the previous one is acknowledged, and at an offset behind it. A commit whose
+	// offset does not rise is therefore a copy that the Kafka client has appended, possibly of one before the checkpoint.
+	// Replaying it could restore a lock that has since been released: a lock that is acquired and released
+	// between two checkpoints leaves no tombstone in the state topic to override the replayed record.
+	if c.GetOffset() < t.next {
 		return nil
 	}
+	t.next = c.GetOffset() + 1
 	topic := func(i uint32) string {
 		if int(i) >= len(c.GetTopics()) { // a corrupt record must not cause a panic
 			return ""
@@ -118,20 +120,16 @@ func (t *Tail) Add(value []byte) error {
 	}
 	for _, p := range c.GetPartitions() {
 		tp := logrecord.TopicPartition{Topic: topic(p.GetTopic()), Partition: p.GetPartition()}
-		// Take the maximum, because the Kafka client may have appended an earlier commit a second
-		// time.
-		t.parts[tp] = position{tp: tp, next: max(t.parts[tp].next, p.GetNext()), changes: max(t.parts[tp].changes, p.GetChanges())}
+		t.parts[tp] = position{tp: tp, next: p.GetNext(), changes: p.GetChanges()}
 	}
 	for _, r := range list(nil, c.GetState()) {
 		at := stateAt{logrecord.TopicPartition{Topic: r.Topic, Partition: r.Partition}, string(r.Key)}
-		i, known := t.at[at]
-		if !known {
-			i = len(t.State)
-			t.at[at], t.State = i, append(t.State, logrecord.Record{})
-		}
-		if r.Sequence >= t.State[i].Sequence { // a commit that was appended twice must not replace a later one
+		if i, known := t.at[at]; known {
 			t.State[i] = r
+			continue
 		}
+		t.at[at] = len(t.State)
+		t.State = append(t.State, r)
 	}
 	t.Changes = list(t.Changes, c.GetChanges())
 	t.Messages = list(t.Messages, c.GetMessages())
@@ -142,4 +140,10 @@ func (t *Tail) Add(value []byte) error {
 	}
 	t.Responses = append(t.Responses, logrecord.Aggregate(responses)...)
 	return nil
+}
+
+// Stages returns the records to resend. Each list must be acknowledged before the next is sent: as after a commit,
+// outcome records, which are changes, wait for the commit markers, which are messages, and state records wait for the changes.
+func (t *Tail) Stages() [][]logrecord.Record {
+	return [][]logrecord.Record{t.Messages, logrecord.AggregateChanges(t.Changes), t.State, t.Responses}
 }

@@ -54,3 +54,33 @@ func TestTailSkipsCommitBeforeItsCheckpoint(t *testing.T) {
 		t.Errorf("got the state records %v, want only the record of commit 8", left.State)
 	}
 }
+
+// A copy may directly follow its original, or later commits, whose state it must not undo.
+func TestTailSkipsRepeatedCommit(t *testing.T) {
+	tp := logrecord.TopicPartition{Topic: "process"}
+	left := NewTail(8)
+	for _, offset := range []int64{8, 8, 10, 8} {
+		n := uint64(offset)
+		b := &Batch{
+			Offset: offset,
+			parts:  []position{{tp: tp, next: offset, changes: n}},
+			state:  []logrecord.Record{{Topic: "state", Key: []byte("lock"), Sequence: n}},
+			Effects: Effects{
+				Changes:  []logrecord.Record{{Topic: "storage", Sequence: n}},
+				Messages: []logrecord.Record{{Topic: "error"}}, // without a number, its receiver could not drop a copy
+			},
+		}
+		if err := left.Add(b.Marshal(nil)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if len(left.Changes) != 2 || len(left.Messages) != 2 {
+		t.Errorf("got %d changes and %d messages, want 2 of each", len(left.Changes), len(left.Messages))
+	}
+	if len(left.State) != 1 || left.State[0].Sequence != 10 {
+		t.Errorf("got the state records %v, want only that of commit 10", left.State)
+	}
+	if got, want := left.parts[tp], (position{tp: tp, next: 10, changes: 10}); got != want {
+		t.Errorf("the partition is at %+v, want %+v", got, want)
+	}
+}

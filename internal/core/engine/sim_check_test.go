@@ -41,7 +41,7 @@ func (ch *simChecker) check() error {
 		}
 	}
 	if len(errs) == 0 {
-		errs = slices.Concat(ch.checkSequences(), ch.checkKeys(), ch.checkAccepted(), ch.checkPending())
+		errs = slices.Concat(ch.checkSequences(), ch.checkChangesTakenOnce(), ch.checkKeys(), ch.checkAccepted(), ch.checkPending())
 		switch {
 		case ch.sim.programs != nil:
 			errs = append(errs, ch.sim.programs.check())

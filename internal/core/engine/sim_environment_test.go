@@ -203,6 +203,22 @@ func (cl *simCluster) forgetWriters(in *inbound, r *logrecord.Record) {
 	})
 }
 
+// checkChangesTakenOnce verifies that a reader of a storage partition, such as a change handler, takes no change twice.
+// The database alone would not show that, because it combines the changes of an instance.
+func (ch *simChecker) checkChangesTakenOnce() (errs []error) {
+	for _, tp := range ch.sim.storagePartitions() {
+		var sequence logrecord.Sequence
+		sequence.Begin(0)
+		for _, r := range ch.sim.brokers.read(tp, 0) {
+			last := sequence.Last()
+			if sequence.Take(&r) && r.Sequence == last {
+				errs = append(errs, fmt.Errorf("a reader of %v takes change %d twice at offset %d", tp, last, r.Offset))
+			}
+		}
+	}
+	return errs
+}
+
 // checkSequences verifies that no gap is open, and that no message was reported as lost.
 func (ch *simChecker) checkSequences() (errs []error) {
 	for _, w := range ch.sim.cluster.workers {

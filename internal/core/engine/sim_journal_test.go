@@ -384,7 +384,7 @@ func (cl *simCluster) takeOver(w *simWorker, r *simRestore, calm bool) {
 	}
 	if c.Writer != 0 {
 		t := cl.sim.brokers.tail(c)
-		records := replayOrder(t)
+		records := slices.Concat(t.Stages()...)
 		if !calm && cl.sim.rng.IntN(8) == 0 {
 			cl.sim.say("the takeover of %s[%d] crashes halfway", r.tp.Topic, r.tp.Partition)
 			cl.sim.brokers.append(records[:cl.sim.rng.IntN(len(records)+1)])
@@ -446,11 +446,6 @@ func (cl *simCluster) catchUp(w *simWorker) {
 	if w.writer != 0 && w.records == nil && (cl.sim.brokers.counts(w.journal, w.writer) || cl.sim.bugs.blindCatchUp) {
 		w.next = int64(len(cl.sim.brokers.journals[w.journal]))
 	}
-}
-
-// replayOrder returns the records of a tail in the order in which a processor writes them again.
-func replayOrder(t *Tail) []logrecord.Record {
-	return slices.Concat(t.Messages, t.Changes, t.State, t.Responses)
 }
 
 // tail seals the writer of a checkpoint and reads its commits after that checkpoint.

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -186,7 +187,7 @@ func (s *sim) recoverAll() map[logrecord.TopicPartition]Checkpoint {
 		if c.Writer != 0 {
 			t := s.brokers.tail(c)
 			c = c.Follow(tp, logrecord.TopicPartition{Topic: topics.Storage, Partition: tp.Partition}, t,
-				s.brokers.append(replayOrder(t)))
+				s.brokers.append(slices.Concat(t.Stages()...)))
 		}
 		b := &EpochClaim{State: state, First: c.Successor(JournalPosition{}), ReadOffset: read}
 		if !s.cluster.placeClaim(b, true) {

@@ -450,7 +450,17 @@ func TestSimulationScheduledCalls(t *testing.T) {
 		first, last = *simSeed, *simSeed
 	}
 	seen := map[string]int{}
-	for seed := first; seed <= last; seed++ {
+	missing := []string{
+		"ran", "cancelled or replaced", "saga", "dead letter", "in a cut", "ahead of a due call",
+		"page", "shared page", "filter", "loaded by id", "retried hook", "deleted", "restored", "listing",
+	}
+	if *simSeed != 0 {
+		missing = nil
+	}
+	// Some events are rare, and any change to the simulation moves them to other seeds. Go on until each has occurred.
+	const maxExtraSeeds = 200
+	seed := first
+	for ; seed <= last || len(missing) > 0 && seed <= last+maxExtraSeeds; seed++ {
 		s, err := runSeed(t, seed, func(s *sim) {
 			s.verbose = *simSeed != 0
 			s.runScheduled()
@@ -469,14 +479,10 @@ func TestSimulationScheduledCalls(t *testing.T) {
 		for kind, n := range s.scheduled.seen {
 			seen[kind] += n
 		}
+		missing = slices.DeleteFunc(missing, func(kind string) bool { return seen[kind] > 0 })
 	}
-	t.Logf("%d seeds: %v", last-first+1, seen)
-	for _, kind := range []string{
-		"ran", "cancelled or replaced", "saga", "dead letter", "in a cut", "ahead of a due call",
-		"page", "shared page", "filter", "loaded by id", "retried hook", "deleted", "restored", "listing",
-	} {
-		if seen[kind] == 0 && *simSeed == 0 {
-			t.Errorf("the runs had no event of kind %q", kind)
-		}
+	t.Logf("%d seeds: %v", seed-first, seen)
+	if len(missing) > 0 {
+		t.Errorf("the runs had no events of the kinds %q", missing)
 	}
 }

@@ -369,7 +369,6 @@ func (f *lossFinder) unsentChanges(c *rkcyv1.ConcernConfig, partition int32, tai
 		if rec.Topic != tp.Topic || rec.Partition != partition || rec.Sequence <= last {
 			continue
 		}
-		last = rec.Sequence // a commit can be appended twice
 		change, err := logrecord.DecodeChange(rec.Value)
 		if err == nil && change.GetOutcomes() != nil { // a block of outcome records is no change of a transaction
 			continue

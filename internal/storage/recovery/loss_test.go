@@ -77,6 +77,7 @@ func TestChangeThatIsOnlyInTheJournalIsALoss(t *testing.T) {
 	journal := logrecord.TopicPartition{Topic: names.JournalTopic()}
 	commit := func(sequence uint64, id txn.ID) logrecord.Record {
 		value := encode(&rkcyv1.Commit{
+			Offset:  int64(sequence) - 1,
 			Topics:  []string{names.StorageTopic("player")},
 			Changes: []*rkcyv1.CommittedRecord{{Sequence: sequence, Value: encode(&rkcyv1.Change{TxnId: id[:]})}},
 		})

@@ -3352,8 +3352,8 @@ type Commit struct {
 	Messages []*CommittedRecord `protobuf:"bytes,5,rep,name=messages,proto3" json:"messages,omitempty"`
 	// Records for the response topic. They are sent after all messages have been acknowledged.
 	Responses []*CommittedRecord `protobuf:"bytes,6,rep,name=responses,proto3" json:"responses,omitempty"`
-	// The offset at which the writer expected this commit. It identifies a late duplicate of a commit
-	// that a checkpoint already covers.
+	// The offset at which the writer expected this commit. It rises with each commit, and so identifies
+	// a copy that the Kafka client has appended.
 	Offset        int64 `protobuf:"varint,15,opt,name=offset,proto3" json:"offset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
