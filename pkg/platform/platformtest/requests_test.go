@@ -44,6 +44,7 @@ func TestIdleProcessHasFewBrokerConnections(t *testing.T) {
 		t.Skip("waits for the periodic checks")
 	}
 	t.Parallel()
+	// One of them only lists the brokers. It cannot share a client, because kafka.DisconnectFenced needs a short timeout.
 	const limit = 23
 	p := platformtest.Start(t, platformtest.Config{Application: application(), Partitions: 4})
 	time.Sleep(11 * time.Second) // by then, every periodic check has opened its clients
