@@ -124,8 +124,9 @@ func (o *Origins) misdirected(r *http.Request) *status.Status {
 		return nil
 	}
 	return rpcstatus.New(codes.PermissionDenied, errreason.Origin, nil,
-		"host %q is not allowed: an edge on loopback without authentication accepts only local names; "+
-			"add its origin to the allowed origins", r.Host)
+		"host %q is not allowed: an edge on loopback without authentication accepts only local names, "+
+			"because every caller has full access; behind a proxy or a tunnel, set edge.auth; "+
+			"if only this machine can use that name, add its origin to the allowed origins", r.Host)
 }
 
 // requireLocalHost rejects plain HTTP requests whose Host header is not allowed; see
