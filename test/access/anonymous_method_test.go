@@ -74,7 +74,7 @@ func anonymousResponsesAreMasked(t *testing.T, w *world) {
 			c := &call{method: method(officev1.Lobby_Browse_FullMethodName), request: &officev1.Ref{Id: "key1"}}
 			st := w.send(t, via, who, c) // it checks for the markers that who may not see
 			want := codes.OK
-			if who.token == "forged" || who.token == "" && via.name == "shared stream" {
+			if who.token == "forged" || who.token == "" && via.name == "call stream" {
 				want = codes.Unauthenticated
 			}
 			if st.Code() != want || c.has(ownerMarker) != who.sees(ownerMarker) {

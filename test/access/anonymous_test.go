@@ -42,7 +42,7 @@ func TestAnonymousUserReadsOnlyWhatIsOpenToIt(t *testing.T) {
 				c := &call{method: method(p.path), request: p.request(), enough: p.enough}
 				st := w.send(t, via, who, c)
 				want := codes.OK
-				if who.token != "" || via.name == "shared stream" {
+				if who.token != "" || via.name == "call stream" {
 					want = codes.Unauthenticated
 				}
 				if st.Code() != want || c.has(publicMarker) != (want == codes.OK) {

@@ -57,7 +57,7 @@ func TestDevelopmentModeWarnsOnceOfWhatProductionRefuses(t *testing.T) {
 	run(w, officev1.ProfileCreate(&officev1.Profile{Id: "key1", Owner: "ann", Tenant: "acme"}))
 	nobody := caller{label: "a caller without credentials"}
 	ann := caller{label: "a user", token: w.Token(auth.Principal{Name: "ann", Tenant: "acme"})}
-	w.owner = ann // it opens the shared stream
+	w.owner = ann // it opens the call stream
 	ref, keys := &officev1.Ref{Id: "key1"}, []string{"key1"}
 	const read, subscribe = edgev1.ReadService_Read_FullMethodName, edgev1.PushService_Subscribe_FullMethodName
 

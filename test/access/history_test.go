@@ -47,7 +47,7 @@ var (
 type variant struct{ leases, sharing, interceptor bool }
 
 // transports lists the ways to make a unary call.
-var transports = []string{"gRPC", "shared stream", "HTTP", "WebSocket", "Connect", "gRPC-Web"}
+var transports = []string{"gRPC", "call stream", "HTTP", "WebSocket", "Connect", "gRPC-Web"}
 
 // people lists the callers of a history. The end users' roles change as it goes on.
 var people = []auth.Principal{
@@ -300,7 +300,7 @@ func (h *history) invoke(c historyCall) string {
 		if strings.HasPrefix(st.Message(), "HTTP 304") || strings.Contains(describeStatus(st), "NOT_MODIFIED") {
 			return "not modified"
 		}
-		if read { // a leased read has no transaction
+		if read { // a direct read has no transaction
 			return transactionID.ReplaceAllString(describeStatus(st), "")
 		}
 		return describeStatus(st)

@@ -89,7 +89,7 @@ func protocols() []protocol {
 		{"gRPC", all, sendGRPC},
 		{"HTTP", func(m protoreflect.MethodDescriptor) bool { return len(httprule.All(m)) > 0 }, sendHTTP},
 		{"WebSocket", func(m protoreflect.MethodDescriptor) bool { return inEnvelope(m) || optionsOf(m).GetSubscription() }, sendSocket},
-		{"shared stream", inEnvelope, sendShared},
+		{"call stream", inEnvelope, sendShared},
 		{"Connect", all, sendConnect(connect.WithProtoJSON())},
 		{"gRPC-Web", all, sendConnect(connect.WithGRPCWeb())},
 	}

@@ -130,7 +130,7 @@ func (w *world) methods(t *testing.T) (all []protoreflect.MethodDescriptor) {
 		t.Fatal(err)
 	}
 	for _, s := range response.GetListServicesResponse().GetService() {
-		// The clock has no data, and the shared stream and the queue are protocols.
+		// The clock has no data, and the call stream and the queue are protocols.
 		switch s.GetName() {
 		case edgev1.ClockService_ServiceDesc.ServiceName, edgev1.CallService_ServiceDesc.ServiceName,
 			edgev1.QueueService_ServiceDesc.ServiceName:

@@ -300,7 +300,7 @@ func unreadGRPC(ctx context.Context, a *attacker, s shot) error {
 	return nil
 }
 
-// unreadFrame sends a frame with ten calls on a new shared stream or WebSocket, and never reads.
+// unreadFrame sends a frame with ten calls on a new call stream or WebSocket, and never reads.
 func unreadFrame(ctx context.Context, a *attacker, s shot) error {
 	body, _ := proto.Marshal(s.message)
 	calls := &edgev1.ClientFrame{}

@@ -14,10 +14,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
-// reader is the client number of the generated reads in a history.
+// reader is the client number of the direct reads in a history.
 const reader = -1
 
-// keepReading makes generated reads until ctx is done. They are not operations of the load, because they can succeed while
+// keepReading makes direct reads until ctx is done. They are not operations of the load, because they can succeed while
 // no transaction does, but the isolation checker sees them.
 func (l *load) keepReading(ctx context.Context) {
 	rng := rand.New(rand.NewPCG(l.seed, 0)) //nolint:gosec // a fixed seed makes the run reproducible
@@ -30,7 +30,7 @@ func (l *load) keepReading(ctx context.Context) {
 	}
 }
 
-// read makes a generated read, and records it if it succeeds. It reports whether that has taken no transaction.
+// read makes a direct read, and records it if it succeeds. It reports whether that has taken no transaction.
 func (l *load) read(ctx context.Context, c grpc.ClientConnInterface, o isolation.Object) (leased bool) {
 	began, got := l.recorder.Now(), newInstance()
 	var header metadata.MD

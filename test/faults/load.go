@@ -116,7 +116,7 @@ func (l *load) edge(rng *rand.Rand) *grpc.ClientConn {
 	return l.edges[rng.IntN(len(l.edges))]
 }
 
-// keyedEdge returns a way to send a request that has an idempotency key: half of the time, a shared stream. A request
+// keyedEdge returns a way to send a request that has an idempotency key: half of the time, a call stream. A request
 // without a key cannot take it, because the Go client would generate one.
 func (l *load) keyedEdge(rng *rand.Rand) grpc.ClientConnInterface {
 	if rng.IntN(2) == 0 {

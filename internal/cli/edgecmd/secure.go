@@ -79,7 +79,7 @@ func newClient(addr string, cfg Config) (*client.Client, error) {
 			*d.field = cfg.Getenv(cfg.variable(d.name))
 		}
 	}
-	// A command ends too soon to gain from a shared stream.
+	// A command ends too soon to gain from a call stream.
 	c := client.Config{Addrs: strings.Split(addr, ","), DisableStream: true}
 	c.Attempts = len(c.Addrs)
 	token, key, err := s.credentials(cfg)

@@ -131,7 +131,7 @@ func (e *entry) isIdle(now time.Time) bool {
 	return e.reservations == 0 && (e.bucket == nil || e.bucket.TokensAt(now) >= float64(e.bucket.Burst()))
 }
 
-// userStreams limits the shared streams of an end user, each of which can keep a goroutine busy with rejections. They
+// userStreams limits the call streams of an end user, each of which can keep a goroutine busy with rejections. They
 // cannot be paced like WebSockets, because a backend's stream carries the calls of many users.
 const userStreams = 8
 

@@ -69,7 +69,7 @@ func (t *Table) statusOf(who Caller, r refusal) *status.Status {
 		wait = r.wait
 	case r.kind == overMaximum:
 		cause = has + " its maximum"
-		remedy = ", or make plain calls, which need no shared stream"
+		remedy = ", or make plain calls, which need no call stream"
 	case r.shortage:
 		cause = has + " its share while the edge is short of memory"
 		remedy = staffnote.New("the edge needs more memory, or fewer clients")

@@ -36,7 +36,7 @@ const (
 type Cost [resources]int
 
 // isRequest reports whether c counts against the caller's rate, and is refused while the caller is over budget. A
-// shared stream is not, because the Go client opens one without the application's asking.
+// call stream is not, because the Go client opens one without the application's asking.
 func (c *Cost) isRequest() bool { return c[Requests]+c[Sockets]+c[Subscriptions] > 0 }
 
 // isMemory reports whether r is counted in bytes.
@@ -60,7 +60,7 @@ func (r Resource) describe() description {
 	return [resources]description{
 		Requests:      {"requests", "requests in flight", errreason.Overloaded},
 		Sockets:       {"websockets", "WebSockets", errreason.Overloaded},
-		Streams:       {"streams", "shared streams", errreason.Overloaded},
+		Streams:       {"streams", "call streams", errreason.Overloaded},
 		Subscriptions: {"subscriptions", "subscriptions", errreason.TooManySubscriptions},
 		Probes:        {"probes", "health and reflection calls", errreason.TooManySubscriptions},
 		Bytes:         {"memory", "bytes of requests and unread responses", errreason.Overloaded},

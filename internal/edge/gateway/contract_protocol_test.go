@@ -300,7 +300,7 @@ func askHTTP(ctx context.Context, s *running, a ask) (told, error) {
 	return out, err
 }
 
-// askStream opens a shared stream for one request. Both have the request's credentials.
+// askStream opens a call stream for one request. Both have the request's credentials.
 func askStream(ctx context.Context, s *running, a ask) (told, error) {
 	e := a.envelope(frame.Proto)
 	if a.auth != "" {

@@ -209,7 +209,7 @@ func (n *notes) token(who auth.Principal) string {
 	return token
 }
 
-// onStream sends each call on a shared stream of its own, with the longest timeout that a test can wait for.
+// onStream sends each call on a call stream of its own, with the longest timeout that a test can wait for.
 type onStream struct {
 	grpc.ClientConnInterface
 	token string
@@ -234,7 +234,7 @@ func (s onStream) Invoke(ctx context.Context, method string, in, out any, _ ...g
 	return proto.Unmarshal(response.GetBody(), out.(proto.Message))
 }
 
-// each runs f for each protocol, and for the shared stream.
+// each runs f for each protocol, and for the call stream.
 func (n *notes) each(t *testing.T, token string, f func(*testing.T, grpc.ClientConnInterface)) {
 	t.Helper()
 	c := n.clients.As(token)

@@ -89,7 +89,7 @@ func TestCallsOfFrameShareTheirMessage(t *testing.T) {
 		receive func()
 	}{
 		"WebSocket":     {ws.send, func() { ws.answer() }},
-		"shared stream": {stream.send, func() { stream.responses(1) }},
+		"call stream": {stream.send, func() { stream.responses(1) }},
 	} {
 		finishOne := func() {
 			proceed <- struct{}{}

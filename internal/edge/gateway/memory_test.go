@@ -134,7 +134,7 @@ func TestUnreadResponsesLimitOnlyTheirCaller(t *testing.T) {
 			return s.startUnread(ctx, mallory, openNotes, large, grpc.UseCompressor(gzip.Name))
 		},
 		"gRPC watch": func() func() error { return s.startUnread(ctx, mallory, followNotes, nil) },
-		"shared stream": func() func() error {
+		"call stream": func() func() error {
 			return s.startUnread(ctx, mallory, edgev1.CallService_Stream_FullMethodName, request(framed))
 		},
 		"canceled gRPC": func() func() error {

@@ -182,7 +182,7 @@ func TestShippedProxyPassesOnClientAddress(t *testing.T) {
 	player, err := game.ReadPlayer(ctx, &rpgv1.ReadPlayerRequest{Id: "p"})
 	want("gRPC", player.GetId(), err)
 	answer, err := exchange(ctx, conn, ask{method: readPlayer, player: "p"}.envelope(frame.Proto))
-	want("shared stream", string(answer.GetBody()), err)
+	want("call stream", string(answer.GetBody()), err)
 
 	// The edge's own refusal must reach a client that is still sending.
 	response, err := web(true).Post(base+"/v1/players", "application/json", strings.NewReader(strings.Repeat(" ", 2<<20)))

@@ -29,7 +29,7 @@ import (
 
 const readPlayer = rpgv1.RpgService_ReadPlayer_FullMethodName
 
-// exchange sends one request on a new shared stream, and cancels the request when ctx ends.
+// exchange sends one request on a new call stream, and cancels the request when ctx ends.
 func exchange(ctx context.Context, conn grpc.ClientConnInterface, e *edgev1.Envelope) (*edgev1.Response, error) {
 	life, end := context.WithCancel(context.WithoutCancel(ctx)) // without a deadline, which would limit the request
 	defer end()

@@ -455,7 +455,7 @@ func TestInvalidSubscriptionIsRejected(t *testing.T) {
 	// A gRPC client has streams of its own for watches.
 	a, err := exchange(t.Context(), s.conn(), &edgev1.Envelope{Method: watchName, RequestId: "1"})
 	if err != nil || status.FromProto(a.GetError()).Code() != codes.Unimplemented {
-		t.Errorf("on the shared stream: %v, %v", a, err)
+		t.Errorf("on the call stream: %v, %v", a, err)
 	}
 	// A subscription with a timeout ends when it expires.
 	ws.send(request(&edgev1.Envelope{

@@ -18,7 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 )
 
-// attempt sends a request on the shared stream if that suits it, and otherwise as a plain gRPC call.
+// attempt sends a request on the call stream if that suits it, and otherwise as a plain gRPC call.
 func (c *Client) attempt(ctx context.Context, conn *grpc.ClientConn, r *request) error {
 	r.header = nil
 	s, err := c.attemptShared(ctx, conn, r)

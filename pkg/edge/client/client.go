@@ -32,7 +32,7 @@ type Client struct {
 	skew    atomic.Pointer[skew]
 	life    context.Context //nolint:containedctx // canceled by Close
 	end     context.CancelFunc
-	calls   sync.WaitGroup // also counts the shared streams
+	calls   sync.WaitGroup // also counts the call streams
 	waiters sync.Pool
 	home    int // index in cfg.Addrs of the first edge
 	// partitionKeyFields caches the results of partitionKeyField.

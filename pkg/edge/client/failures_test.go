@@ -62,7 +62,7 @@ type arrival struct {
 // scripted is a pair of fake edges.
 type scripted struct {
 	edgev1.UnimplementedCallServiceServer
-	shares   bool // the edges accept shared streams
+	shares   bool // the edges accept call streams
 	addrs    []string
 	script   chan attempt // an attempt succeeds if it is empty
 	arrivals chan arrival
@@ -128,7 +128,7 @@ func (s *scripted) arrive(edge int, key string) attempt {
 	}
 }
 
-// Stream plays the script on a shared stream. What a proxy would do to a call, it does to the stream.
+// Stream plays the script on a call stream. What a proxy would do to a call, it does to the stream.
 func (s *scripted) Stream(stream edgev1.CallService_StreamServer) error {
 	if !s.shares {
 		return status.Error(codes.Unimplemented, "no streams")
@@ -204,7 +204,7 @@ func TestFailures(t *testing.T) {
 	for _, row := range table {
 		t.Run(row.Name, func(t *testing.T) { row.run(t, false) })
 		if row.Method != "stream" {
-			t.Run(row.Name+", on a shared stream", func(t *testing.T) { row.run(t, true) })
+			t.Run(row.Name+", on a call stream", func(t *testing.T) { row.run(t, true) })
 		}
 	}
 }

@@ -115,7 +115,7 @@ type request struct {
 
 	credentials credentials
 	maxSilence  time.Duration // of its next plain call; 0 if it cannot be repeated, and so has nothing to gain by leaving
-	plain       bool          // it must not use the shared stream
+	plain       bool          // it must not use the call stream
 	inDoubt     bool          // a failed attempt may have taken effect
 	header      metadata.MD   // of the last response
 }

@@ -31,7 +31,7 @@ const (
 	idBase = 36
 )
 
-// shared is a stream that carries the unary calls to one edge. See docs/design/edge.md#calls-share-a-stream.
+// shared is a stream that carries the unary calls to one edge. See docs/design/edge.md#the-call-stream.
 //
 // It is opening, open, retired or broken, and takes calls only while it is open.
 type shared struct {

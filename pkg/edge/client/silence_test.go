@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 )
 
-// onEachPath runs a test with calls on the shared stream, and with plain calls.
+// onEachPath runs a test with calls on the call stream, and with plain calls.
 func onEachPath(t *testing.T, test func(t *testing.T, connect func(client.Config) *client.Client)) {
 	for name, plain := range map[string]bool{"stream": false, "plain": true} {
 		t.Run(name, func(t *testing.T) {

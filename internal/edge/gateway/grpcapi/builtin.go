@@ -22,7 +22,7 @@ func isBuiltin(method string) bool {
 		method == reflectionv1alpha.ServerReflection_ServerReflectionInfo_FullMethodName
 }
 
-// serveBuiltin serves a method that does not count as a request. The shared stream checks credentials itself.
+// serveBuiltin serves a method that does not count as a request. The call stream checks credentials itself.
 func (s *Server) serveBuiltin(m *dispatch.Method, stream grpc.ServerStream) error {
 	if m.Unary == nil {
 		return m.Stream(m.Impl, stream)
