@@ -66,7 +66,7 @@ standard input. The rows are held in memory.
 Nothing is created if a cell is malformed or ambiguous, or if a key is repeated or exists. The
 rows then go through the built-in create command, with the application's validation. Those that
 fail are reported with their lines, and the others are created. The load gives up after 100
-failures.
+failures. None of the application's functions runs, so a load sets no timers.
 
 Like a job, a load yields to other writes while the database has a backlog. To continue after
 an interruption, or after correcting the file, run it again with --resume. Rows that have been

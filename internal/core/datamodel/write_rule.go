@@ -129,7 +129,7 @@ func remedy(step *rkcyv1.Step) string {
 		call += " (in a tenant, an earlier step must have read the caller's role, as RequireRole does)"
 	}
 	return staffnote.ForDevelopers("the visibility rule of %s does not let this end user write the instance; "+
-		"if the call needs no such permission, add Trusted() to %s", step.GetConcern(), call)
+		"if any caller may do this to anybody's instance, add Trusted() to %s", step.GetConcern(), call)
 }
 
 // checkExternal applies the write rule to an external call, which acts on the owner's behalf at another service. The call
