@@ -249,6 +249,7 @@ func TestTeamDuringFailover(t *testing.T) {
 	w.Processors[0].Thaw() // it may still have the membership in its cache
 	ended(codes.PermissionDenied)
 	who.markers = nil
+	w.failingOver = true // the thawed processor joins again, and gets partitions back
 	w.wantShutOut(t, who)
 }
 

@@ -21,6 +21,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -61,6 +62,8 @@ type world struct {
 	// administer makes staff call the platform's own methods even if their role allows it. That is slow, and the
 	// same for every application.
 	administer bool
+	// failingOver makes a probe wait out UNAVAILABLE, because partitions may be moving. Each answer is checked for leaks.
+	failingOver bool
 	// callers includes the three end users below.
 	callers                []caller
 	owner, other, outsider caller
@@ -316,8 +319,16 @@ func (w *world) try(t *testing.T, m protoreflect.MethodDescriptor, p probe) {
 			if request == nil {
 				request = p.request()
 			}
-			c := &call{method: m, request: request, enough: p.enough}
-			st := w.send(t, via, who, c)
+			var c *call
+			var st *status.Status
+			testkit.RetryOn(t, "Unavailable", func() error {
+				c = &call{method: m, request: request, enough: p.enough}
+				st = w.send(t, via, who, c)
+				if w.failingOver && st.Code() == codes.Unavailable {
+					return st.Err()
+				}
+				return nil
+			})
 			if st.Code() == codes.OK {
 				request = nil
 			}
