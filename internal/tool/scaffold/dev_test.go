@@ -144,8 +144,8 @@ func TestDev(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(s.dir, "db/migrations/00003_dev.sql"), []byte(rename), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if out := s.Await("the tables and the platform are up to date"); strings.Contains(out, "building") {
-		t.Error("a migration that the program has not embedded caused a build")
+	if out := s.Await("the tables and the platform are up to date"); !strings.Contains(out, "built build/ledger") {
+		t.Error("the program was not built again, so its other commands lack the corrected migration")
 	}
 	s.awaitReady()
 	s.post("/v1/accounts", `{"id":"dave","memo":"renamed"}`, "renamed")
