@@ -1,12 +1,15 @@
 package codegen_test
 
 import (
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/rocketcycle/rocketcycle/clients/typescript"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen"
 )
@@ -40,6 +43,24 @@ func TestFrontEndBuilds(t *testing.T) {
 		addClient(t, "screen.tsx", filepath.Join(dir, "site/app/page.tsx"))
 		runNpm(t, filepath.Join(dir, "site"), "run", "build")
 	})
+}
+
+// In the directory "app" of Next.js, some names make a file a page or a route, wherever it is. The build above shows
+// that too, but only the full suite runs it.
+func TestClientFilesAreNotTakenForPages(t *testing.T) {
+	reserved := []string{
+		"page", "route", "layout", "template", "default", "loading", "error", "global-error", "not-found", "forbidden",
+		"unauthorized", "icon", "apple-icon", "opengraph-image", "twitter-image", "sitemap", "robots", "manifest",
+	}
+	files, err := fs.Glob(typescript.Sources, "src/*.ts")
+	if err != nil || len(files) == 0 {
+		t.Fatalf("found %d sources: %v", len(files), err)
+	}
+	for _, file := range files {
+		if slices.Contains(reserved, strings.TrimSuffix(filepath.Base(file), ".ts")) {
+			t.Errorf("Next.js gives %s a special meaning; rename it", file)
+		}
+	}
 }
 
 // installFrontEndTools returns a directory with the locked packages of a framework. Projects below it use them.
