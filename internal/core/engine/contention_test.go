@@ -372,7 +372,8 @@ var contendedBursts = map[string]burstFunction{
 }
 
 // A buyer of seats makes more dependent calls than the others, and each that misses the cache costs a rerun even without
-// contention. On two cold workers its limit is therefore higher, but still the same for any number of waiters.
+// contention, as does each uncached level of an index's pages. On two cold workers its limit is therefore higher, but
+// still the same for any number of waiters.
 func TestWorkPerCommitIsIndependentOfWaiters(t *testing.T) {
 	sizes := []int{10, 100, 1000}
 	if testing.Short() {
@@ -383,7 +384,7 @@ func TestWorkPerCommitIsIndependentOfWaiters(t *testing.T) {
 			t.Run(name+"/"+l.name, func(t *testing.T) {
 				limit := 3.0
 				if name == "seats" && l.cold && l.workers > 1 {
-					limit = 4
+					limit = 4.25
 				}
 				for _, n := range sizes {
 					c := runBurst(t, f, l, n)
