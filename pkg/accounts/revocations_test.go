@@ -1,7 +1,6 @@
 package accounts_test
 
 import (
-	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -10,7 +9,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
-	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/pkg/accounts"
 	pb "github.com/rocketcycle/rocketcycle/pkg/accounts/internal/proto/rkcy/accounts/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
@@ -40,8 +38,6 @@ func TestEdgeStartsAfterManyLogouts(t *testing.T) {
 	f.post(t, "/auth/logout", ended.with(nil)).want(t, ok)
 	oldest := f.Committed(pb.RevocationPageConcern)["latest"].(*pb.RevocationPage)
 	expires := timestamppb.New(f.clock.Now().Add(time.Hour))
-	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
-	defer cancel()
 	var writes errgroup.Group
 	writes.SetLimit(50)
 	for n := range 1001 {
@@ -56,12 +52,8 @@ func TestEdgeStartsAfterManyLogouts(t *testing.T) {
 			page.Id = "latest"
 		}
 		writes.Go(func() error {
-			for { // on a busy machine, flow control makes a write wait, and then refuses it
-				_, err := txn.Do(ctx, f, pb.RevocationPageUpsert(page, txn.AllFields))
-				if err == nil || !audit.IsShed(err) || ctx.Err() != nil {
-					return err
-				}
-			}
+			_, err := txn.Do(t.Context(), f, pb.RevocationPageUpsert(page, txn.AllFields))
+			return err
 		})
 	}
 	if err := writes.Wait(); err != nil {

@@ -129,8 +129,11 @@ func (p *Platform) publish(ctx context.Context, bootstrap string) error {
 		Name: new("test"), Environment: new("test"), ActiveProcessors: new(strconv.Itoa(p.cfg.ActiveProcessors)),
 		WithoutPartitionKey: []string{platformfile.AllConcerns}, // a test uses several processors in order to cross them
 
-		Kafka:   &platformv1.Kafka{Bootstrap: new(bootstrap)},
-		Storage: &platformv1.Storage{Targets: []*platformv1.Target{{Name: new(target), Dsn: &dsn}}},
+		Kafka: &platformv1.Kafka{Bootstrap: new(bootstrap)},
+		Storage: &platformv1.Storage{
+			Targets:     []*platformv1.Target{{Name: new(target), Dsn: &dsn}},
+			FlowControl: new(false), // on a busy machine, it would refuse the writes that set up a test's data
+		},
 		Edge: &platformv1.Edge{
 			Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0"), AdminApi: new(true),
 			Callers: []*platformv1.CallerLimit{ // a test must not fail because it is fast
