@@ -1,7 +1,6 @@
 package openapiclient
 
 import (
-	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"io"
@@ -11,7 +10,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -83,9 +81,7 @@ func tools(t *testing.T) string {
 // python runs python3 with the given PYTHONPATH and returns its output.
 func python(t *testing.T, path string, args ...string) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, "python3", args...)
+	cmd := exec.CommandContext(t.Context(), "python3", args...) // on a busy machine, pip alone takes over five minutes
 	cmd.Env = append(os.Environ(), "PYTHONPATH="+path, "PYTHONDONTWRITEBYTECODE=1", "NO_COLOR=1")
 	out, err := cmd.CombinedOutput()
 	if err != nil {
