@@ -177,9 +177,10 @@ type Addresses struct {
 	PortalGRPC string `json:"portal_grpc,omitempty"`
 	// Metrics is the address that Prometheus scrapes.
 	Metrics string `json:"metrics,omitempty"`
-	PID     int    `json:"pid"`
 	// Development is true if the process is in development mode.
 	Development bool `json:"development,omitempty"`
+	// PID must come last in the file. The tutorial reads its line with awk, and a comma would become part of the number.
+	PID int `json:"pid"`
 	// encrypted is set if the edge and the portal require TLS.
 	encrypted bool
 }
