@@ -88,7 +88,7 @@ func TestCallsOfFrameShareTheirMessage(t *testing.T) {
 		send    func(*edgev1.ClientFrame)
 		receive func()
 	}{
-		"WebSocket":     {ws.send, func() { ws.answer() }},
+		"WebSocket":   {ws.send, func() { ws.answer() }},
 		"call stream": {stream.send, func() { stream.responses(1) }},
 	} {
 		finishOne := func() {
