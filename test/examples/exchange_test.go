@@ -142,6 +142,7 @@ func tradeInQuietMarket(p *gamePage, addr string, place func(side, quantity, pri
 	says("Filled 0 of 1 .* The rest is in the book")
 	place("sell", "1", "0.40", "0")
 	says("It canceled 1 of your own orders")
+	p.await("#orders .row b", "Sell AAA") // the list can still show the canceled order when the response arrives
 	p.click("#orders button")
 	p.await("#orders .row")
 	p.fill("[name=kind]", "market")
