@@ -80,7 +80,7 @@ await Promise.all([screens.writer.load(), screens.watcher.load()]);
 let synced = 0;
 function checkScreen(): void {
   const lack = screens.writer.lacks(synced);
-  if (lack) {
+  if (lack && without !== "order") { // that control must fail because of a write's result
     violation(`stale screen: after waiting for write ${synced}, ${lack}`);
   }
 }
@@ -92,7 +92,7 @@ async function write({ send, response }: Write, number: number, waits: boolean):
   if (got !== response) {
     violation(`wrong result: write ${number} returned ${got} instead of ${response}`);
   }
-  if (waits && without !== "order") { // that control must fail because of a write's result
+  if (waits && without !== "order") {
     await (without === "sync" ? undefined : writer.sync());
     synced = Math.max(synced, number);
     checkScreen();
