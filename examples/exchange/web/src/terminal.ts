@@ -95,6 +95,10 @@ export function startTerminal(edge: EdgeClient, trader?: { user: string; staff: 
     for (const [half, side, orderBy] of [["bids", pb.Side.BUY, "price desc"], ["asks", pb.Side.SELL, "price"]] as const) {
       follow(half, pb.OrderSchema, { filter: { market, side }, orderBy, limit: bookLimit }, (orders) => {
         book[half] = levels(orders);
+        // The real book never crosses, so the other half's list is about to catch up.
+        if (book.bids[0] && book.asks[0] && book.bids[0].price >= book.asks[0].price) {
+          return;
+        }
         showBook(book.bids, book.asks);
         drawDepth(book.bids, book.asks);
       });
