@@ -124,18 +124,16 @@ func TestLiveDataIsCurrent(t *testing.T) {
 		d.await(t, "mended", false)
 	})
 	t.Run("a list can have more than 1,000 rows", func(t *testing.T) {
-		const batch = 50
-		for first := 0; first < 1050; first += batch {
-			testkit.RetryOn(t, "writes arrive faster", func() error { // flow control, if the machine is busy
-				var g errgroup.Group
-				for i := range batch {
-					g.Go(func() error {
-						_, err := txn.Do(t.Context(), w, officev1.NoteEnsure(note(fmt.Sprint("long", first+i), "long")))
-						return err
-					})
-				}
-				return g.Wait()
+		var writes errgroup.Group
+		writes.SetLimit(50)
+		for i := range 1050 {
+			writes.Go(func() error {
+				_, err := txn.Do(t.Context(), w, officev1.NoteEnsure(note(fmt.Sprint("long", i), "long")))
+				return err
 			})
+		}
+		if err := writes.Wait(); err != nil {
+			t.Fatal(err)
 		}
 		w.Idle()
 		showCount(t, c, "long", 1020).await(t, "1020", false)
