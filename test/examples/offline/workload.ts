@@ -92,7 +92,7 @@ async function write({ send, response }: Write, number: number, waits: boolean):
   if (got !== response) {
     violation(`wrong result: write ${number} returned ${got} instead of ${response}`);
   }
-  if (waits && without !== "order") {
+  if (waits) {
     await (without === "sync" ? undefined : writer.sync());
     synced = Math.max(synced, number);
     checkScreen();
