@@ -69,8 +69,8 @@ linters:
       - path: ^test/internal/release/
         text: G703
         linters: [gosec]
-      # The decoder writes to the fields of generated structs by their offsets.
-      - path: ^internal/base/codec/
+      # The codec reads and writes through pointers, and checks the bounds itself.
+      - path: ^(internal/base/codec|pkg/rkcyimpl/wire)/
         text: G103
         linters: [gosec]
       # A reading of the clock is rounded down: time.Now().UnixMilli(), now.UnixMilli().

@@ -23,12 +23,15 @@ var layers = [][]string{
 	{"internal/core"},
 	{"internal/limit"},
 	{"internal/base", "proto", "clients"},
+	{"pkg/rkcyimpl/wire"},
 }
 
 // place returns the directory that a package belongs to, and its layer, or -1 if layers does not list it. A public
 // package belongs to the directory that implements it.
 func place(name string) (directory string, layer int) {
 	switch {
+	case name == "pkg/rkcyimpl/wire":
+		// The generated code in proto imports it, so it is a layer of its own.
 	case within(name, "pkg/edge"):
 		name = "internal/edge"
 	case within(name, "pkg/storage/postgres"):

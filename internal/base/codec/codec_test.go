@@ -42,7 +42,7 @@ func samples() []*sample {
 		{Labels: map[string]string{"a": "1", "b": "2", "c": "\x00", "d": "4"}},
 		{First: &samplev1.Sample_Chosen{Chosen: &sample{}}, Second: &samplev1.Sample_Amount{Amount: 1}},
 		{First: &samplev1.Sample_Chosen{}, Children: []*sample{nil}, ByNumber: map[int32]*sample{1: nil}},
-		{Plain: &descriptorpb.UninterpretedOption_NamePart{NamePart: proto.String("\xff"), IsExtension: proto.Bool(false)}},
+		{Foreign: &descriptorpb.GeneratedCodeInfo_Annotation{SourceFile: proto.String("\xff")}},
 		{Any: &anypb.Any{TypeUrl: "x", Value: []byte{0xff}}, Ratio: math.NaN()},
 	}
 }
@@ -96,7 +96,7 @@ func compare(t *testing.T, raw []byte) {
 		var texts []string
 		if m, ok := m.Interface().(*sample); ok {
 			texts = append([]string{
-				m.GetText(), m.GetName(), m.GetDistant(), m.GetAny().GetTypeUrl(), m.GetPlain().GetNamePart(),
+				m.GetText(), m.GetName(), m.GetDistant(), m.GetAny().GetTypeUrl(), m.GetForeign().GetSourceFile(),
 			}, m.GetTexts()...)
 			for k, v := range m.GetLabels() {
 				texts = append(texts, k, v)

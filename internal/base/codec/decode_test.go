@@ -26,6 +26,9 @@ var shapesType = (*shapes)(nil).ProtoReflect().Descriptor()
 
 // randomFields returns fields in any order. Most belong to md, and are well-formed.
 func randomFields(random *rand.Rand, md protoreflect.MessageDescriptor, depth int) (b []byte) {
+	if md.Fields().Len() == 0 {
+		return nil
+	}
 	for range random.IntN(2 + 24>>depth) {
 		fd := md.Fields().Get(random.IntN(md.Fields().Len()))
 		number := fd.Number()
@@ -127,10 +130,10 @@ func FuzzDecoder(f *testing.F) {
 
 // A map's entry counts as a level, and so does a message that only the runtime can decode.
 func TestDecoderHasTheRuntimesLimitOnNesting(t *testing.T) {
-	const child, labels, byNumber, plain = 15, 21, 22, 26
+	const child, labels, byNumber, foreign = 15, 21, 22, 26
 	for _, innermost := range [][]byte{
 		nil, field(labels), field(byNumber, field(2)), protowire.AppendVarint(protowire.AppendTag(nil, labels, protowire.VarintType), 1),
-		field(plain, field(1), []byte{16, 1}),
+		field(foreign, field(2)),
 	} {
 		m := &sample{}
 		m.ProtoReflect().SetUnknown(innermost)

@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/vtproto"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/wiregen"
 )
 
 // target is a directory of .proto files. Generated code is written next to them.
@@ -26,6 +27,9 @@ type target struct {
 // golden is the target of the generator's own tests. Its messages stay plain, without the methods of vtprotobuf.
 const golden = "internal/tool/codegen/testdata/golden"
 
+// wireLibrary is the target that has no .proto files of its own, and gets code for the well-known types.
+const wireLibrary = "pkg/rkcyimpl/wire"
+
 // isHot reports whether the messages of one of the platform's own files are worth the methods of vtprotobuf.
 func isHot(file string) bool {
 	return slices.Contains([]string{
@@ -36,10 +40,11 @@ func isHot(file string) bool {
 // targets returns all directories with generated code, relative to the repository root.
 func targets() []target {
 	known := []target{
-		{"proto", []string{"go", "go-grpc", "openapiv3", "vtproto"}},
+		{wireLibrary, []string{"wire-known"}},
+		{"proto", []string{"go", "go-grpc", "openapiv3", "vtproto", "wire"}},
 		{"pkg/accounts/internal/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"pkg/membership/testdata", []string{"go", "rkcy"}},
-		{"internal/base/codec/testdata", []string{"go", "vtproto"}},
+		{"internal/base/codec/testdata", []string{"go", "vtproto", "wire"}},
 		{"examples/exchange/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"examples/presence/proto", []string{"go", "go-grpc"}},
 		{"examples/recipes/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
@@ -110,6 +115,9 @@ func (t target) generate(ctx context.Context, root string) ([]compile.File, erro
 	if err != nil {
 		return nil, err
 	}
+	if t.dir == wireLibrary {
+		names = wiregen.KnownFiles()
+	}
 	request, err := compile.Compile(ctx, []string{dir, filepath.Join(root, "proto")}, names...)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", t.dir, err)
@@ -141,6 +149,19 @@ func runGenerator(ctx context.Context, root, dir, name string, request *pluginpb
 				f.Generate = f.Generate && isHot(f.Desc.Path())
 			}
 			return vtproto.Generate(plugin)
+		})(ctx, request)
+	case "wire":
+		return compile.Function(relative, func(plugin *protogen.Plugin) error {
+			for _, f := range plugin.Files {
+				f.Generate = f.Generate && isHot(f.Desc.Path())
+			}
+			wiregen.Generate(plugin)
+			return nil
+		})(ctx, request)
+	case "wire-known":
+		return compile.Function(relative, func(plugin *protogen.Plugin) error {
+			wiregen.GenerateKnown(plugin)
+			return nil
 		})(ctx, request)
 	case "go":
 		return compile.Program(program, relative)(ctx, request)

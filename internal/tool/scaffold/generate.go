@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/vtproto"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/wiregen"
 )
 
 // relative is the plugin parameter that puts generated files next to their .proto files.
@@ -56,6 +57,7 @@ func generate(ctx context.Context, dir, protos string, stderr io.Writer) ([]comp
 		if err := codegen.Generate(plugin); err != nil {
 			return err
 		}
+		wiregen.Generate(plugin)
 		return vtproto.Generate(plugin)
 	})(ctx, request)
 	if err != nil {

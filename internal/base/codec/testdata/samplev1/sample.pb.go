@@ -7,12 +7,17 @@
 package samplev1
 
 import (
+	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	descriptorpb "google.golang.org/protobuf/types/descriptorpb"
 	anypb "google.golang.org/protobuf/types/known/anypb"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
+	emptypb "google.golang.org/protobuf/types/known/emptypb"
+	fieldmaskpb "google.golang.org/protobuf/types/known/fieldmaskpb"
 	structpb "google.golang.org/protobuf/types/known/structpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
+	wrapperspb "google.golang.org/protobuf/types/known/wrapperspb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -105,8 +110,8 @@ type Sample struct {
 	ByNumber map[int32]*Sample      `protobuf:"bytes,22,rep,name=by_number,json=byNumber,proto3" json:"by_number,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Time     *timestamppb.Timestamp `protobuf:"bytes,23,opt,name=time,proto3" json:"time,omitempty"`
 	Any      *anypb.Any             `protobuf:"bytes,24,opt,name=any,proto3" json:"any,omitempty"`
-	// A proto2 message with required fields, and without generated methods.
-	Plain         *descriptorpb.UninterpretedOption_NamePart `protobuf:"bytes,26,opt,name=plain,proto3" json:"plain,omitempty"`
+	// A proto2 message, without generated methods.
+	Foreign       *descriptorpb.GeneratedCodeInfo_Annotation `protobuf:"bytes,26,opt,name=foreign,proto3" json:"foreign,omitempty"`
 	Distant       string                                     `protobuf:"bytes,5000,opt,name=distant,proto3" json:"distant,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -339,9 +344,9 @@ func (x *Sample) GetAny() *anypb.Any {
 	return nil
 }
 
-func (x *Sample) GetPlain() *descriptorpb.UninterpretedOption_NamePart {
+func (x *Sample) GetForeign() *descriptorpb.GeneratedCodeInfo_Annotation {
 	if x != nil {
-		return x.Plain
+		return x.Foreign
 	}
 	return nil
 }
@@ -455,6 +460,7 @@ type Shapes struct {
 	StringToShapes  map[string]*Shapes     `protobuf:"bytes,62,rep,name=string_to_shapes,json=stringToShapes,proto3" json:"string_to_shapes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Value           *structpb.Value        `protobuf:"bytes,63,opt,name=value,proto3" json:"value,omitempty"`
 	Sample          *Sample                `protobuf:"bytes,64,opt,name=sample,proto3" json:"sample,omitempty"`
+	Flat            *Flat                  `protobuf:"bytes,65,opt,name=flat,proto3" json:"flat,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -956,6 +962,13 @@ func (x *Shapes) GetSample() *Sample {
 	return nil
 }
 
+func (x *Shapes) GetFlat() *Flat {
+	if x != nil {
+		return x.Flat
+	}
+	return nil
+}
+
 type isShapes_Choice interface {
 	isShapes_Choice()
 }
@@ -996,11 +1009,635 @@ func (*Shapes_ChosenBytes) isShapes_Choice() {}
 
 func (*Shapes_ChosenShapes) isShapes_Choice() {}
 
+// Flat is not recursive, so it can come from the chunks of a heap. Its tags have one byte where those of Shapes have two.
+type Flat struct {
+	state         protoimpl.MessageState   `protogen:"open.v1"`
+	Items         []*Flat_Item             `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
+	Note          *string                  `protobuf:"bytes,2,opt,name=note,proto3,oneof" json:"note,omitempty"`
+	Flag          *bool                    `protobuf:"varint,3,opt,name=flag,proto3,oneof" json:"flag,omitempty"`
+	Tags          []string                 `protobuf:"bytes,4,rep,name=tags,proto3" json:"tags,omitempty"`
+	ById          map[uint64]*Flat_Item    `protobuf:"bytes,5,rep,name=by_id,json=byId,proto3" json:"by_id,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Unpacked      []int32                  `protobuf:"varint,6,rep,name=unpacked,proto3" json:"unpacked,omitempty"`
+	Ratios        []float64                `protobuf:"fixed64,7,rep,packed,name=ratios,proto3" json:"ratios,omitempty"`
+	Imported      *v1.Instance             `protobuf:"bytes,8,opt,name=imported,proto3" json:"imported,omitempty"`
+	ManyImported  []*v1.Participant        `protobuf:"bytes,9,rep,name=many_imported,json=manyImported,proto3" json:"many_imported,omitempty"`
+	Times         []*timestamppb.Timestamp `protobuf:"bytes,10,rep,name=times,proto3" json:"times,omitempty"`
+	Duration      *durationpb.Duration     `protobuf:"bytes,11,opt,name=duration,proto3" json:"duration,omitempty"`
+	Empty         *emptypb.Empty           `protobuf:"bytes,12,opt,name=empty,proto3" json:"empty,omitempty"`
+	Mask          *fieldmaskpb.FieldMask   `protobuf:"bytes,13,opt,name=mask,proto3" json:"mask,omitempty"`
+	BoxedDouble   *wrapperspb.DoubleValue  `protobuf:"bytes,14,opt,name=boxed_double,json=boxedDouble,proto3" json:"boxed_double,omitempty"`
+	BoxedFloat    *wrapperspb.FloatValue   `protobuf:"bytes,15,opt,name=boxed_float,json=boxedFloat,proto3" json:"boxed_float,omitempty"`
+	BoxedInt64    *wrapperspb.Int64Value   `protobuf:"bytes,16,opt,name=boxed_int64,json=boxedInt64,proto3" json:"boxed_int64,omitempty"`
+	BoxedUint64   *wrapperspb.UInt64Value  `protobuf:"bytes,17,opt,name=boxed_uint64,json=boxedUint64,proto3" json:"boxed_uint64,omitempty"`
+	BoxedInt32    *wrapperspb.Int32Value   `protobuf:"bytes,18,opt,name=boxed_int32,json=boxedInt32,proto3" json:"boxed_int32,omitempty"`
+	BoxedUint32   *wrapperspb.UInt32Value  `protobuf:"bytes,19,opt,name=boxed_uint32,json=boxedUint32,proto3" json:"boxed_uint32,omitempty"`
+	BoxedBool     *wrapperspb.BoolValue    `protobuf:"bytes,20,opt,name=boxed_bool,json=boxedBool,proto3" json:"boxed_bool,omitempty"`
+	BoxedString   *wrapperspb.StringValue  `protobuf:"bytes,21,opt,name=boxed_string,json=boxedString,proto3" json:"boxed_string,omitempty"`
+	BoxedBytes    *wrapperspb.BytesValue   `protobuf:"bytes,22,opt,name=boxed_bytes,json=boxedBytes,proto3" json:"boxed_bytes,omitempty"`
+	Distant       []*Flat_Item             `protobuf:"bytes,300000,rep,name=distant,proto3" json:"distant,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Flat) Reset() {
+	*x = Flat{}
+	mi := &file_samplev1_sample_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Flat) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Flat) ProtoMessage() {}
+
+func (x *Flat) ProtoReflect() protoreflect.Message {
+	mi := &file_samplev1_sample_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Flat.ProtoReflect.Descriptor instead.
+func (*Flat) Descriptor() ([]byte, []int) {
+	return file_samplev1_sample_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Flat) GetItems() []*Flat_Item {
+	if x != nil {
+		return x.Items
+	}
+	return nil
+}
+
+func (x *Flat) GetNote() string {
+	if x != nil && x.Note != nil {
+		return *x.Note
+	}
+	return ""
+}
+
+func (x *Flat) GetFlag() bool {
+	if x != nil && x.Flag != nil {
+		return *x.Flag
+	}
+	return false
+}
+
+func (x *Flat) GetTags() []string {
+	if x != nil {
+		return x.Tags
+	}
+	return nil
+}
+
+func (x *Flat) GetById() map[uint64]*Flat_Item {
+	if x != nil {
+		return x.ById
+	}
+	return nil
+}
+
+func (x *Flat) GetUnpacked() []int32 {
+	if x != nil {
+		return x.Unpacked
+	}
+	return nil
+}
+
+func (x *Flat) GetRatios() []float64 {
+	if x != nil {
+		return x.Ratios
+	}
+	return nil
+}
+
+func (x *Flat) GetImported() *v1.Instance {
+	if x != nil {
+		return x.Imported
+	}
+	return nil
+}
+
+func (x *Flat) GetManyImported() []*v1.Participant {
+	if x != nil {
+		return x.ManyImported
+	}
+	return nil
+}
+
+func (x *Flat) GetTimes() []*timestamppb.Timestamp {
+	if x != nil {
+		return x.Times
+	}
+	return nil
+}
+
+func (x *Flat) GetDuration() *durationpb.Duration {
+	if x != nil {
+		return x.Duration
+	}
+	return nil
+}
+
+func (x *Flat) GetEmpty() *emptypb.Empty {
+	if x != nil {
+		return x.Empty
+	}
+	return nil
+}
+
+func (x *Flat) GetMask() *fieldmaskpb.FieldMask {
+	if x != nil {
+		return x.Mask
+	}
+	return nil
+}
+
+func (x *Flat) GetBoxedDouble() *wrapperspb.DoubleValue {
+	if x != nil {
+		return x.BoxedDouble
+	}
+	return nil
+}
+
+func (x *Flat) GetBoxedFloat() *wrapperspb.FloatValue {
+	if x != nil {
+		return x.BoxedFloat
+	}
+	return nil
+}
+
+func (x *Flat) GetBoxedInt64() *wrapperspb.Int64Value {
+	if x != nil {
+		return x.BoxedInt64
+	}
+	return nil
+}
+
+func (x *Flat) GetBoxedUint64() *wrapperspb.UInt64Value {
+	if x != nil {
+		return x.BoxedUint64
+	}
+	return nil
+}
+
+func (x *Flat) GetBoxedInt32() *wrapperspb.Int32Value {
+	if x != nil {
+		return x.BoxedInt32
+	}
+	return nil
+}
+
+func (x *Flat) GetBoxedUint32() *wrapperspb.UInt32Value {
+	if x != nil {
+		return x.BoxedUint32
+	}
+	return nil
+}
+
+func (x *Flat) GetBoxedBool() *wrapperspb.BoolValue {
+	if x != nil {
+		return x.BoxedBool
+	}
+	return nil
+}
+
+func (x *Flat) GetBoxedString() *wrapperspb.StringValue {
+	if x != nil {
+		return x.BoxedString
+	}
+	return nil
+}
+
+func (x *Flat) GetBoxedBytes() *wrapperspb.BytesValue {
+	if x != nil {
+		return x.BoxedBytes
+	}
+	return nil
+}
+
+func (x *Flat) GetDistant() []*Flat_Item {
+	if x != nil {
+		return x.Distant
+	}
+	return nil
+}
+
+// Wide has more numbers than fit into the slack of a buffer, after a message that can use up half of it.
+type Wide struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Item          *Flat_Item             `protobuf:"bytes,1,opt,name=item,proto3" json:"item,omitempty"`
+	N2            int64                  `protobuf:"varint,2,opt,name=n2,proto3" json:"n2,omitempty"`
+	N3            int64                  `protobuf:"varint,3,opt,name=n3,proto3" json:"n3,omitempty"`
+	N4            int64                  `protobuf:"varint,4,opt,name=n4,proto3" json:"n4,omitempty"`
+	N5            int64                  `protobuf:"varint,5,opt,name=n5,proto3" json:"n5,omitempty"`
+	N6            int64                  `protobuf:"varint,6,opt,name=n6,proto3" json:"n6,omitempty"`
+	N7            int64                  `protobuf:"varint,7,opt,name=n7,proto3" json:"n7,omitempty"`
+	N8            int64                  `protobuf:"varint,8,opt,name=n8,proto3" json:"n8,omitempty"`
+	N9            int64                  `protobuf:"varint,9,opt,name=n9,proto3" json:"n9,omitempty"`
+	N10           int64                  `protobuf:"varint,10,opt,name=n10,proto3" json:"n10,omitempty"`
+	N11           int64                  `protobuf:"varint,11,opt,name=n11,proto3" json:"n11,omitempty"`
+	N12           int64                  `protobuf:"varint,12,opt,name=n12,proto3" json:"n12,omitempty"`
+	N13           int64                  `protobuf:"varint,13,opt,name=n13,proto3" json:"n13,omitempty"`
+	N14           int64                  `protobuf:"varint,14,opt,name=n14,proto3" json:"n14,omitempty"`
+	N15           int64                  `protobuf:"varint,15,opt,name=n15,proto3" json:"n15,omitempty"`
+	N16           int64                  `protobuf:"varint,16,opt,name=n16,proto3" json:"n16,omitempty"`
+	N17           int64                  `protobuf:"varint,17,opt,name=n17,proto3" json:"n17,omitempty"`
+	N18           int64                  `protobuf:"varint,18,opt,name=n18,proto3" json:"n18,omitempty"`
+	N19           int64                  `protobuf:"varint,19,opt,name=n19,proto3" json:"n19,omitempty"`
+	N20           int64                  `protobuf:"varint,20,opt,name=n20,proto3" json:"n20,omitempty"`
+	N21           int64                  `protobuf:"varint,21,opt,name=n21,proto3" json:"n21,omitempty"`
+	N22           int64                  `protobuf:"varint,22,opt,name=n22,proto3" json:"n22,omitempty"`
+	N23           int64                  `protobuf:"varint,23,opt,name=n23,proto3" json:"n23,omitempty"`
+	N24           int64                  `protobuf:"varint,24,opt,name=n24,proto3" json:"n24,omitempty"`
+	N25           int64                  `protobuf:"varint,25,opt,name=n25,proto3" json:"n25,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Wide) Reset() {
+	*x = Wide{}
+	mi := &file_samplev1_sample_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Wide) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Wide) ProtoMessage() {}
+
+func (x *Wide) ProtoReflect() protoreflect.Message {
+	mi := &file_samplev1_sample_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Wide.ProtoReflect.Descriptor instead.
+func (*Wide) Descriptor() ([]byte, []int) {
+	return file_samplev1_sample_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Wide) GetItem() *Flat_Item {
+	if x != nil {
+		return x.Item
+	}
+	return nil
+}
+
+func (x *Wide) GetN2() int64 {
+	if x != nil {
+		return x.N2
+	}
+	return 0
+}
+
+func (x *Wide) GetN3() int64 {
+	if x != nil {
+		return x.N3
+	}
+	return 0
+}
+
+func (x *Wide) GetN4() int64 {
+	if x != nil {
+		return x.N4
+	}
+	return 0
+}
+
+func (x *Wide) GetN5() int64 {
+	if x != nil {
+		return x.N5
+	}
+	return 0
+}
+
+func (x *Wide) GetN6() int64 {
+	if x != nil {
+		return x.N6
+	}
+	return 0
+}
+
+func (x *Wide) GetN7() int64 {
+	if x != nil {
+		return x.N7
+	}
+	return 0
+}
+
+func (x *Wide) GetN8() int64 {
+	if x != nil {
+		return x.N8
+	}
+	return 0
+}
+
+func (x *Wide) GetN9() int64 {
+	if x != nil {
+		return x.N9
+	}
+	return 0
+}
+
+func (x *Wide) GetN10() int64 {
+	if x != nil {
+		return x.N10
+	}
+	return 0
+}
+
+func (x *Wide) GetN11() int64 {
+	if x != nil {
+		return x.N11
+	}
+	return 0
+}
+
+func (x *Wide) GetN12() int64 {
+	if x != nil {
+		return x.N12
+	}
+	return 0
+}
+
+func (x *Wide) GetN13() int64 {
+	if x != nil {
+		return x.N13
+	}
+	return 0
+}
+
+func (x *Wide) GetN14() int64 {
+	if x != nil {
+		return x.N14
+	}
+	return 0
+}
+
+func (x *Wide) GetN15() int64 {
+	if x != nil {
+		return x.N15
+	}
+	return 0
+}
+
+func (x *Wide) GetN16() int64 {
+	if x != nil {
+		return x.N16
+	}
+	return 0
+}
+
+func (x *Wide) GetN17() int64 {
+	if x != nil {
+		return x.N17
+	}
+	return 0
+}
+
+func (x *Wide) GetN18() int64 {
+	if x != nil {
+		return x.N18
+	}
+	return 0
+}
+
+func (x *Wide) GetN19() int64 {
+	if x != nil {
+		return x.N19
+	}
+	return 0
+}
+
+func (x *Wide) GetN20() int64 {
+	if x != nil {
+		return x.N20
+	}
+	return 0
+}
+
+func (x *Wide) GetN21() int64 {
+	if x != nil {
+		return x.N21
+	}
+	return 0
+}
+
+func (x *Wide) GetN22() int64 {
+	if x != nil {
+		return x.N22
+	}
+	return 0
+}
+
+func (x *Wide) GetN23() int64 {
+	if x != nil {
+		return x.N23
+	}
+	return 0
+}
+
+func (x *Wide) GetN24() int64 {
+	if x != nil {
+		return x.N24
+	}
+	return 0
+}
+
+func (x *Wide) GetN25() int64 {
+	if x != nil {
+		return x.N25
+	}
+	return 0
+}
+
+// Strict gets no generated methods, because it contains required fields.
+type Strict struct {
+	state         protoimpl.MessageState                     `protogen:"open.v1"`
+	Part          *descriptorpb.UninterpretedOption_NamePart `protobuf:"bytes,1,opt,name=part,proto3" json:"part,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Strict) Reset() {
+	*x = Strict{}
+	mi := &file_samplev1_sample_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Strict) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Strict) ProtoMessage() {}
+
+func (x *Strict) ProtoReflect() protoreflect.Message {
+	mi := &file_samplev1_sample_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Strict.ProtoReflect.Descriptor instead.
+func (*Strict) Descriptor() ([]byte, []int) {
+	return file_samplev1_sample_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Strict) GetPart() *descriptorpb.UninterpretedOption_NamePart {
+	if x != nil {
+		return x.Part
+	}
+	return nil
+}
+
+// Clash gets no generated methods, because a field has the name of one.
+type Clash struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	NewWire       string                 `protobuf:"bytes,1,opt,name=new_wire,json=newWire,proto3" json:"new_wire,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Clash) Reset() {
+	*x = Clash{}
+	mi := &file_samplev1_sample_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Clash) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Clash) ProtoMessage() {}
+
+func (x *Clash) ProtoReflect() protoreflect.Message {
+	mi := &file_samplev1_sample_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Clash.ProtoReflect.Descriptor instead.
+func (*Clash) Descriptor() ([]byte, []int) {
+	return file_samplev1_sample_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Clash) GetNewWire() string {
+	if x != nil {
+		return x.NewWire
+	}
+	return ""
+}
+
+type Flat_Item struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Count         int64                  `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	Limit         *uint64                `protobuf:"varint,3,opt,name=limit,proto3,oneof" json:"limit,omitempty"`
+	Marks         []int64                `protobuf:"zigzag64,4,rep,packed,name=marks,proto3" json:"marks,omitempty"`
+	Data          []byte                 `protobuf:"bytes,5,opt,name=data,proto3" json:"data,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Flat_Item) Reset() {
+	*x = Flat_Item{}
+	mi := &file_samplev1_sample_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Flat_Item) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Flat_Item) ProtoMessage() {}
+
+func (x *Flat_Item) ProtoReflect() protoreflect.Message {
+	mi := &file_samplev1_sample_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Flat_Item.ProtoReflect.Descriptor instead.
+func (*Flat_Item) Descriptor() ([]byte, []int) {
+	return file_samplev1_sample_proto_rawDescGZIP(), []int{2, 0}
+}
+
+func (x *Flat_Item) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Flat_Item) GetCount() int64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *Flat_Item) GetLimit() uint64 {
+	if x != nil && x.Limit != nil {
+		return *x.Limit
+	}
+	return 0
+}
+
+func (x *Flat_Item) GetMarks() []int64 {
+	if x != nil {
+		return x.Marks
+	}
+	return nil
+}
+
+func (x *Flat_Item) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
 var File_samplev1_sample_proto protoreflect.FileDescriptor
 
 const file_samplev1_sample_proto_rawDesc = "" +
 	"\n" +
-	"\x15samplev1/sample.proto\x12\x0fcodec.sample.v1\x1a\x19google/protobuf/any.proto\x1a google/protobuf/descriptor.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf1\b\n" +
+	"\x15samplev1/sample.proto\x12\x0fcodec.sample.v1\x1a\x19google/protobuf/any.proto\x1a google/protobuf/descriptor.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1bgoogle/protobuf/empty.proto\x1a google/protobuf/field_mask.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1egoogle/protobuf/wrappers.proto\x1a\x11rkcy/v1/txn.proto\"\xf5\b\n" +
 	"\x06Sample\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x12\n" +
@@ -1027,8 +1664,8 @@ const file_samplev1_sample_proto_rawDesc = "" +
 	"\x06labels\x18\x15 \x03(\v2#.codec.sample.v1.Sample.LabelsEntryR\x06labels\x12B\n" +
 	"\tby_number\x18\x16 \x03(\v2%.codec.sample.v1.Sample.ByNumberEntryR\bbyNumber\x12.\n" +
 	"\x04time\x18\x17 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12&\n" +
-	"\x03any\x18\x18 \x01(\v2\x14.google.protobuf.AnyR\x03any\x12C\n" +
-	"\x05plain\x18\x1a \x01(\v2-.google.protobuf.UninterpretedOption.NamePartR\x05plain\x12\x19\n" +
+	"\x03any\x18\x18 \x01(\v2\x14.google.protobuf.AnyR\x03any\x12G\n" +
+	"\aforeign\x18\x1a \x01(\v2-.google.protobuf.GeneratedCodeInfo.AnnotationR\aforeign\x12\x19\n" +
 	"\adistant\x18\x88' \x01(\tR\adistant\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -1041,7 +1678,7 @@ const file_samplev1_sample_proto_rawDesc = "" +
 	"\tCOLOR_RED\x10\x01B\a\n" +
 	"\x05firstB\b\n" +
 	"\x06secondB\b\n" +
-	"\x06_maybe\"\xc6\x1a\n" +
+	"\x06_maybe\"\xf1\x1a\n" +
 	"\x06Shapes\x12\x19\n" +
 	"\bone_bool\x18\x01 \x01(\bR\aoneBool\x12\x1b\n" +
 	"\tone_int32\x18\x02 \x01(\x05R\boneInt32\x12\x1d\n" +
@@ -1136,7 +1773,8 @@ const file_samplev1_sample_proto_rawDesc = "" +
 	"\x11fixed32_to_string\x18= \x03(\v2,.codec.sample.v1.Shapes.Fixed32ToStringEntryR\x0ffixed32ToString\x12U\n" +
 	"\x10string_to_shapes\x18> \x03(\v2+.codec.sample.v1.Shapes.StringToShapesEntryR\x0estringToShapes\x12,\n" +
 	"\x05value\x18? \x01(\v2\x16.google.protobuf.ValueR\x05value\x12/\n" +
-	"\x06sample\x18@ \x01(\v2\x17.codec.sample.v1.SampleR\x06sample\x1a@\n" +
+	"\x06sample\x18@ \x01(\v2\x17.codec.sample.v1.SampleR\x06sample\x12)\n" +
+	"\x04flat\x18A \x01(\v2\x15.codec.sample.v1.FlatR\x04flat\x1a@\n" +
 	"\x12StringToBytesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a?\n" +
@@ -1169,7 +1807,80 @@ const file_samplev1_sample_proto_rawDesc = "" +
 	"\r_maybe_stringB\x0e\n" +
 	"\f_maybe_bytesB\x0e\n" +
 	"\f_maybe_colorB\x0f\n" +
-	"\r_maybe_shapesBJZHgithub.com/rocketcycle/rocketcycle/internal/base/codec/testdata/samplev1b\x06proto3"
+	"\r_maybe_shapes\"\x81\v\n" +
+	"\x04Flat\x120\n" +
+	"\x05items\x18\x01 \x03(\v2\x1a.codec.sample.v1.Flat.ItemR\x05items\x12\x17\n" +
+	"\x04note\x18\x02 \x01(\tH\x00R\x04note\x88\x01\x01\x12\x17\n" +
+	"\x04flag\x18\x03 \x01(\bH\x01R\x04flag\x88\x01\x01\x12\x12\n" +
+	"\x04tags\x18\x04 \x03(\tR\x04tags\x124\n" +
+	"\x05by_id\x18\x05 \x03(\v2\x1f.codec.sample.v1.Flat.ByIdEntryR\x04byId\x12\x1e\n" +
+	"\bunpacked\x18\x06 \x03(\x05B\x02\x10\x00R\bunpacked\x12\x16\n" +
+	"\x06ratios\x18\a \x03(\x01R\x06ratios\x12-\n" +
+	"\bimported\x18\b \x01(\v2\x11.rkcy.v1.InstanceR\bimported\x129\n" +
+	"\rmany_imported\x18\t \x03(\v2\x14.rkcy.v1.ParticipantR\fmanyImported\x120\n" +
+	"\x05times\x18\n" +
+	" \x03(\v2\x1a.google.protobuf.TimestampR\x05times\x125\n" +
+	"\bduration\x18\v \x01(\v2\x19.google.protobuf.DurationR\bduration\x12,\n" +
+	"\x05empty\x18\f \x01(\v2\x16.google.protobuf.EmptyR\x05empty\x12.\n" +
+	"\x04mask\x18\r \x01(\v2\x1a.google.protobuf.FieldMaskR\x04mask\x12?\n" +
+	"\fboxed_double\x18\x0e \x01(\v2\x1c.google.protobuf.DoubleValueR\vboxedDouble\x12<\n" +
+	"\vboxed_float\x18\x0f \x01(\v2\x1b.google.protobuf.FloatValueR\n" +
+	"boxedFloat\x12<\n" +
+	"\vboxed_int64\x18\x10 \x01(\v2\x1b.google.protobuf.Int64ValueR\n" +
+	"boxedInt64\x12?\n" +
+	"\fboxed_uint64\x18\x11 \x01(\v2\x1c.google.protobuf.UInt64ValueR\vboxedUint64\x12<\n" +
+	"\vboxed_int32\x18\x12 \x01(\v2\x1b.google.protobuf.Int32ValueR\n" +
+	"boxedInt32\x12?\n" +
+	"\fboxed_uint32\x18\x13 \x01(\v2\x1c.google.protobuf.UInt32ValueR\vboxedUint32\x129\n" +
+	"\n" +
+	"boxed_bool\x18\x14 \x01(\v2\x1a.google.protobuf.BoolValueR\tboxedBool\x12?\n" +
+	"\fboxed_string\x18\x15 \x01(\v2\x1c.google.protobuf.StringValueR\vboxedString\x12<\n" +
+	"\vboxed_bytes\x18\x16 \x01(\v2\x1b.google.protobuf.BytesValueR\n" +
+	"boxedBytes\x126\n" +
+	"\adistant\x18\xe0\xa7\x12 \x03(\v2\x1a.codec.sample.v1.Flat.ItemR\adistant\x1a\x8b\x01\n" +
+	"\x04Item\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\x05count\x18\x02 \x01(\x03B\x020\x02R\x05count\x12\x1d\n" +
+	"\x05limit\x18\x03 \x01(\x04B\x020\x02H\x00R\x05limit\x88\x01\x01\x12\x18\n" +
+	"\x05marks\x18\x04 \x03(\x12B\x020\x02R\x05marks\x12\x12\n" +
+	"\x04data\x18\x05 \x01(\fR\x04dataB\b\n" +
+	"\x06_limit\x1aS\n" +
+	"\tByIdEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x120\n" +
+	"\x05value\x18\x02 \x01(\v2\x1a.codec.sample.v1.Flat.ItemR\x05value:\x028\x01B\a\n" +
+	"\x05_noteB\a\n" +
+	"\x05_flag\"\xd6\x03\n" +
+	"\x04Wide\x12.\n" +
+	"\x04item\x18\x01 \x01(\v2\x1a.codec.sample.v1.Flat.ItemR\x04item\x12\x0e\n" +
+	"\x02n2\x18\x02 \x01(\x03R\x02n2\x12\x0e\n" +
+	"\x02n3\x18\x03 \x01(\x03R\x02n3\x12\x0e\n" +
+	"\x02n4\x18\x04 \x01(\x03R\x02n4\x12\x0e\n" +
+	"\x02n5\x18\x05 \x01(\x03R\x02n5\x12\x0e\n" +
+	"\x02n6\x18\x06 \x01(\x03R\x02n6\x12\x0e\n" +
+	"\x02n7\x18\a \x01(\x03R\x02n7\x12\x0e\n" +
+	"\x02n8\x18\b \x01(\x03R\x02n8\x12\x0e\n" +
+	"\x02n9\x18\t \x01(\x03R\x02n9\x12\x10\n" +
+	"\x03n10\x18\n" +
+	" \x01(\x03R\x03n10\x12\x10\n" +
+	"\x03n11\x18\v \x01(\x03R\x03n11\x12\x10\n" +
+	"\x03n12\x18\f \x01(\x03R\x03n12\x12\x10\n" +
+	"\x03n13\x18\r \x01(\x03R\x03n13\x12\x10\n" +
+	"\x03n14\x18\x0e \x01(\x03R\x03n14\x12\x10\n" +
+	"\x03n15\x18\x0f \x01(\x03R\x03n15\x12\x10\n" +
+	"\x03n16\x18\x10 \x01(\x03R\x03n16\x12\x10\n" +
+	"\x03n17\x18\x11 \x01(\x03R\x03n17\x12\x10\n" +
+	"\x03n18\x18\x12 \x01(\x03R\x03n18\x12\x10\n" +
+	"\x03n19\x18\x13 \x01(\x03R\x03n19\x12\x10\n" +
+	"\x03n20\x18\x14 \x01(\x03R\x03n20\x12\x10\n" +
+	"\x03n21\x18\x15 \x01(\x03R\x03n21\x12\x10\n" +
+	"\x03n22\x18\x16 \x01(\x03R\x03n22\x12\x10\n" +
+	"\x03n23\x18\x17 \x01(\x03R\x03n23\x12\x10\n" +
+	"\x03n24\x18\x18 \x01(\x03R\x03n24\x12\x10\n" +
+	"\x03n25\x18\x19 \x01(\x03R\x03n25\"K\n" +
+	"\x06Strict\x12A\n" +
+	"\x04part\x18\x01 \x01(\v2-.google.protobuf.UninterpretedOption.NamePartR\x04part\"\"\n" +
+	"\x05Clash\x12\x19\n" +
+	"\bnew_wire\x18\x01 \x01(\tR\anewWireBJZHgithub.com/rocketcycle/rocketcycle/internal/base/codec/testdata/samplev1b\x06proto3"
 
 var (
 	file_samplev1_sample_proto_rawDescOnce sync.Once
@@ -1184,33 +1895,54 @@ func file_samplev1_sample_proto_rawDescGZIP() []byte {
 }
 
 var file_samplev1_sample_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_samplev1_sample_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_samplev1_sample_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_samplev1_sample_proto_goTypes = []any{
 	(Sample_Color)(0),             // 0: codec.sample.v1.Sample.Color
 	(*Sample)(nil),                // 1: codec.sample.v1.Sample
 	(*Shapes)(nil),                // 2: codec.sample.v1.Shapes
-	nil,                           // 3: codec.sample.v1.Sample.LabelsEntry
-	nil,                           // 4: codec.sample.v1.Sample.ByNumberEntry
-	nil,                           // 5: codec.sample.v1.Shapes.StringToBytesEntry
-	nil,                           // 6: codec.sample.v1.Shapes.BoolToDoubleEntry
-	nil,                           // 7: codec.sample.v1.Shapes.Sint64ToColorEntry
-	nil,                           // 8: codec.sample.v1.Shapes.Fixed32ToStringEntry
-	nil,                           // 9: codec.sample.v1.Shapes.StringToShapesEntry
-	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
-	(*anypb.Any)(nil),             // 11: google.protobuf.Any
-	(*descriptorpb.UninterpretedOption_NamePart)(nil), // 12: google.protobuf.UninterpretedOption.NamePart
-	(*structpb.Value)(nil),                            // 13: google.protobuf.Value
+	(*Flat)(nil),                  // 3: codec.sample.v1.Flat
+	(*Wide)(nil),                  // 4: codec.sample.v1.Wide
+	(*Strict)(nil),                // 5: codec.sample.v1.Strict
+	(*Clash)(nil),                 // 6: codec.sample.v1.Clash
+	nil,                           // 7: codec.sample.v1.Sample.LabelsEntry
+	nil,                           // 8: codec.sample.v1.Sample.ByNumberEntry
+	nil,                           // 9: codec.sample.v1.Shapes.StringToBytesEntry
+	nil,                           // 10: codec.sample.v1.Shapes.BoolToDoubleEntry
+	nil,                           // 11: codec.sample.v1.Shapes.Sint64ToColorEntry
+	nil,                           // 12: codec.sample.v1.Shapes.Fixed32ToStringEntry
+	nil,                           // 13: codec.sample.v1.Shapes.StringToShapesEntry
+	(*Flat_Item)(nil),             // 14: codec.sample.v1.Flat.Item
+	nil,                           // 15: codec.sample.v1.Flat.ByIdEntry
+	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
+	(*anypb.Any)(nil),             // 17: google.protobuf.Any
+	(*descriptorpb.GeneratedCodeInfo_Annotation)(nil), // 18: google.protobuf.GeneratedCodeInfo.Annotation
+	(*structpb.Value)(nil),                            // 19: google.protobuf.Value
+	(*v1.Instance)(nil),                               // 20: rkcy.v1.Instance
+	(*v1.Participant)(nil),                            // 21: rkcy.v1.Participant
+	(*durationpb.Duration)(nil),                       // 22: google.protobuf.Duration
+	(*emptypb.Empty)(nil),                             // 23: google.protobuf.Empty
+	(*fieldmaskpb.FieldMask)(nil),                     // 24: google.protobuf.FieldMask
+	(*wrapperspb.DoubleValue)(nil),                    // 25: google.protobuf.DoubleValue
+	(*wrapperspb.FloatValue)(nil),                     // 26: google.protobuf.FloatValue
+	(*wrapperspb.Int64Value)(nil),                     // 27: google.protobuf.Int64Value
+	(*wrapperspb.UInt64Value)(nil),                    // 28: google.protobuf.UInt64Value
+	(*wrapperspb.Int32Value)(nil),                     // 29: google.protobuf.Int32Value
+	(*wrapperspb.UInt32Value)(nil),                    // 30: google.protobuf.UInt32Value
+	(*wrapperspb.BoolValue)(nil),                      // 31: google.protobuf.BoolValue
+	(*wrapperspb.StringValue)(nil),                    // 32: google.protobuf.StringValue
+	(*wrapperspb.BytesValue)(nil),                     // 33: google.protobuf.BytesValue
+	(*descriptorpb.UninterpretedOption_NamePart)(nil), // 34: google.protobuf.UninterpretedOption.NamePart
 }
 var file_samplev1_sample_proto_depIdxs = []int32{
 	1,  // 0: codec.sample.v1.Sample.chosen:type_name -> codec.sample.v1.Sample
 	0,  // 1: codec.sample.v1.Sample.color:type_name -> codec.sample.v1.Sample.Color
 	1,  // 2: codec.sample.v1.Sample.child:type_name -> codec.sample.v1.Sample
 	1,  // 3: codec.sample.v1.Sample.children:type_name -> codec.sample.v1.Sample
-	3,  // 4: codec.sample.v1.Sample.labels:type_name -> codec.sample.v1.Sample.LabelsEntry
-	4,  // 5: codec.sample.v1.Sample.by_number:type_name -> codec.sample.v1.Sample.ByNumberEntry
-	10, // 6: codec.sample.v1.Sample.time:type_name -> google.protobuf.Timestamp
-	11, // 7: codec.sample.v1.Sample.any:type_name -> google.protobuf.Any
-	12, // 8: codec.sample.v1.Sample.plain:type_name -> google.protobuf.UninterpretedOption.NamePart
+	7,  // 4: codec.sample.v1.Sample.labels:type_name -> codec.sample.v1.Sample.LabelsEntry
+	8,  // 5: codec.sample.v1.Sample.by_number:type_name -> codec.sample.v1.Sample.ByNumberEntry
+	16, // 6: codec.sample.v1.Sample.time:type_name -> google.protobuf.Timestamp
+	17, // 7: codec.sample.v1.Sample.any:type_name -> google.protobuf.Any
+	18, // 8: codec.sample.v1.Sample.foreign:type_name -> google.protobuf.GeneratedCodeInfo.Annotation
 	0,  // 9: codec.sample.v1.Shapes.one_color:type_name -> codec.sample.v1.Sample.Color
 	2,  // 10: codec.sample.v1.Shapes.one_shapes:type_name -> codec.sample.v1.Shapes
 	0,  // 11: codec.sample.v1.Shapes.maybe_color:type_name -> codec.sample.v1.Sample.Color
@@ -1218,21 +1950,43 @@ var file_samplev1_sample_proto_depIdxs = []int32{
 	0,  // 13: codec.sample.v1.Shapes.many_color:type_name -> codec.sample.v1.Sample.Color
 	2,  // 14: codec.sample.v1.Shapes.many_shapes:type_name -> codec.sample.v1.Shapes
 	2,  // 15: codec.sample.v1.Shapes.chosen_shapes:type_name -> codec.sample.v1.Shapes
-	5,  // 16: codec.sample.v1.Shapes.string_to_bytes:type_name -> codec.sample.v1.Shapes.StringToBytesEntry
-	6,  // 17: codec.sample.v1.Shapes.bool_to_double:type_name -> codec.sample.v1.Shapes.BoolToDoubleEntry
-	7,  // 18: codec.sample.v1.Shapes.sint64_to_color:type_name -> codec.sample.v1.Shapes.Sint64ToColorEntry
-	8,  // 19: codec.sample.v1.Shapes.fixed32_to_string:type_name -> codec.sample.v1.Shapes.Fixed32ToStringEntry
-	9,  // 20: codec.sample.v1.Shapes.string_to_shapes:type_name -> codec.sample.v1.Shapes.StringToShapesEntry
-	13, // 21: codec.sample.v1.Shapes.value:type_name -> google.protobuf.Value
+	9,  // 16: codec.sample.v1.Shapes.string_to_bytes:type_name -> codec.sample.v1.Shapes.StringToBytesEntry
+	10, // 17: codec.sample.v1.Shapes.bool_to_double:type_name -> codec.sample.v1.Shapes.BoolToDoubleEntry
+	11, // 18: codec.sample.v1.Shapes.sint64_to_color:type_name -> codec.sample.v1.Shapes.Sint64ToColorEntry
+	12, // 19: codec.sample.v1.Shapes.fixed32_to_string:type_name -> codec.sample.v1.Shapes.Fixed32ToStringEntry
+	13, // 20: codec.sample.v1.Shapes.string_to_shapes:type_name -> codec.sample.v1.Shapes.StringToShapesEntry
+	19, // 21: codec.sample.v1.Shapes.value:type_name -> google.protobuf.Value
 	1,  // 22: codec.sample.v1.Shapes.sample:type_name -> codec.sample.v1.Sample
-	1,  // 23: codec.sample.v1.Sample.ByNumberEntry.value:type_name -> codec.sample.v1.Sample
-	0,  // 24: codec.sample.v1.Shapes.Sint64ToColorEntry.value:type_name -> codec.sample.v1.Sample.Color
-	2,  // 25: codec.sample.v1.Shapes.StringToShapesEntry.value:type_name -> codec.sample.v1.Shapes
-	26, // [26:26] is the sub-list for method output_type
-	26, // [26:26] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	3,  // 23: codec.sample.v1.Shapes.flat:type_name -> codec.sample.v1.Flat
+	14, // 24: codec.sample.v1.Flat.items:type_name -> codec.sample.v1.Flat.Item
+	15, // 25: codec.sample.v1.Flat.by_id:type_name -> codec.sample.v1.Flat.ByIdEntry
+	20, // 26: codec.sample.v1.Flat.imported:type_name -> rkcy.v1.Instance
+	21, // 27: codec.sample.v1.Flat.many_imported:type_name -> rkcy.v1.Participant
+	16, // 28: codec.sample.v1.Flat.times:type_name -> google.protobuf.Timestamp
+	22, // 29: codec.sample.v1.Flat.duration:type_name -> google.protobuf.Duration
+	23, // 30: codec.sample.v1.Flat.empty:type_name -> google.protobuf.Empty
+	24, // 31: codec.sample.v1.Flat.mask:type_name -> google.protobuf.FieldMask
+	25, // 32: codec.sample.v1.Flat.boxed_double:type_name -> google.protobuf.DoubleValue
+	26, // 33: codec.sample.v1.Flat.boxed_float:type_name -> google.protobuf.FloatValue
+	27, // 34: codec.sample.v1.Flat.boxed_int64:type_name -> google.protobuf.Int64Value
+	28, // 35: codec.sample.v1.Flat.boxed_uint64:type_name -> google.protobuf.UInt64Value
+	29, // 36: codec.sample.v1.Flat.boxed_int32:type_name -> google.protobuf.Int32Value
+	30, // 37: codec.sample.v1.Flat.boxed_uint32:type_name -> google.protobuf.UInt32Value
+	31, // 38: codec.sample.v1.Flat.boxed_bool:type_name -> google.protobuf.BoolValue
+	32, // 39: codec.sample.v1.Flat.boxed_string:type_name -> google.protobuf.StringValue
+	33, // 40: codec.sample.v1.Flat.boxed_bytes:type_name -> google.protobuf.BytesValue
+	14, // 41: codec.sample.v1.Flat.distant:type_name -> codec.sample.v1.Flat.Item
+	14, // 42: codec.sample.v1.Wide.item:type_name -> codec.sample.v1.Flat.Item
+	34, // 43: codec.sample.v1.Strict.part:type_name -> google.protobuf.UninterpretedOption.NamePart
+	1,  // 44: codec.sample.v1.Sample.ByNumberEntry.value:type_name -> codec.sample.v1.Sample
+	0,  // 45: codec.sample.v1.Shapes.Sint64ToColorEntry.value:type_name -> codec.sample.v1.Sample.Color
+	2,  // 46: codec.sample.v1.Shapes.StringToShapesEntry.value:type_name -> codec.sample.v1.Shapes
+	14, // 47: codec.sample.v1.Flat.ByIdEntry.value:type_name -> codec.sample.v1.Flat.Item
+	48, // [48:48] is the sub-list for method output_type
+	48, // [48:48] is the sub-list for method input_type
+	48, // [48:48] is the sub-list for extension type_name
+	48, // [48:48] is the sub-list for extension extendee
+	0,  // [0:48] is the sub-list for field type_name
 }
 
 func init() { file_samplev1_sample_proto_init() }
@@ -1254,13 +2008,15 @@ func file_samplev1_sample_proto_init() {
 		(*Shapes_ChosenBytes)(nil),
 		(*Shapes_ChosenShapes)(nil),
 	}
+	file_samplev1_sample_proto_msgTypes[2].OneofWrappers = []any{}
+	file_samplev1_sample_proto_msgTypes[13].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_samplev1_sample_proto_rawDesc), len(file_samplev1_sample_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   9,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -7,14 +7,23 @@ import (
 	binary "encoding/binary"
 	protohelpers "github.com/planetscale/vtprotobuf/protohelpers"
 	anypb1 "github.com/planetscale/vtprotobuf/types/known/anypb"
+	durationpb1 "github.com/planetscale/vtprotobuf/types/known/durationpb"
+	emptypb1 "github.com/planetscale/vtprotobuf/types/known/emptypb"
+	fieldmaskpb1 "github.com/planetscale/vtprotobuf/types/known/fieldmaskpb"
 	structpb1 "github.com/planetscale/vtprotobuf/types/known/structpb"
 	timestamppb1 "github.com/planetscale/vtprotobuf/types/known/timestamppb"
+	wrapperspb1 "github.com/planetscale/vtprotobuf/types/known/wrapperspb"
+	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	proto "google.golang.org/protobuf/proto"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	descriptorpb "google.golang.org/protobuf/types/descriptorpb"
 	anypb "google.golang.org/protobuf/types/known/anypb"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
+	emptypb "google.golang.org/protobuf/types/known/emptypb"
+	fieldmaskpb "google.golang.org/protobuf/types/known/fieldmaskpb"
 	structpb "google.golang.org/protobuf/types/known/structpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
+	wrapperspb "google.golang.org/protobuf/types/known/wrapperspb"
 	math "math"
 )
 
@@ -99,13 +108,13 @@ func (m *Sample) CloneVT() *Sample {
 		}
 		r.ByNumber = tmpContainer
 	}
-	if rhs := m.Plain; rhs != nil {
+	if rhs := m.Foreign; rhs != nil {
 		if vtpb, ok := interface{}(rhs).(interface {
-			CloneVT() *descriptorpb.UninterpretedOption_NamePart
+			CloneVT() *descriptorpb.GeneratedCodeInfo_Annotation
 		}); ok {
-			r.Plain = vtpb.CloneVT()
+			r.Foreign = vtpb.CloneVT()
 		} else {
-			r.Plain = proto.Clone(rhs).(*descriptorpb.UninterpretedOption_NamePart)
+			r.Foreign = proto.Clone(rhs).(*descriptorpb.GeneratedCodeInfo_Annotation)
 		}
 	}
 	if len(m.unknownFields) > 0 {
@@ -179,6 +188,7 @@ func (m *Shapes) CloneVT() *Shapes {
 	r.MaybeShapes = m.MaybeShapes.CloneVT()
 	r.Value = (*structpb.Value)((*structpb1.Value)(m.Value).CloneVT())
 	r.Sample = m.Sample.CloneVT()
+	r.Flat = m.Flat.CloneVT()
 	if rhs := m.OneBytes; rhs != nil {
 		tmpBytes := make([]byte, len(rhs))
 		copy(tmpBytes, rhs)
@@ -449,6 +459,218 @@ func (m *Shapes_ChosenShapes) CloneVT() isShapes_Choice {
 	return r
 }
 
+func (m *Flat_Item) CloneVT() *Flat_Item {
+	if m == nil {
+		return (*Flat_Item)(nil)
+	}
+	r := new(Flat_Item)
+	r.Name = m.Name
+	r.Count = m.Count
+	if rhs := m.Limit; rhs != nil {
+		tmpVal := *rhs
+		r.Limit = &tmpVal
+	}
+	if rhs := m.Marks; rhs != nil {
+		tmpContainer := make([]int64, len(rhs))
+		copy(tmpContainer, rhs)
+		r.Marks = tmpContainer
+	}
+	if rhs := m.Data; rhs != nil {
+		tmpBytes := make([]byte, len(rhs))
+		copy(tmpBytes, rhs)
+		r.Data = tmpBytes
+	}
+	if len(m.unknownFields) > 0 {
+		r.unknownFields = make([]byte, len(m.unknownFields))
+		copy(r.unknownFields, m.unknownFields)
+	}
+	return r
+}
+
+func (m *Flat_Item) CloneMessageVT() proto.Message {
+	return m.CloneVT()
+}
+
+func (m *Flat) CloneVT() *Flat {
+	if m == nil {
+		return (*Flat)(nil)
+	}
+	r := new(Flat)
+	r.Duration = (*durationpb.Duration)((*durationpb1.Duration)(m.Duration).CloneVT())
+	r.Empty = (*emptypb.Empty)((*emptypb1.Empty)(m.Empty).CloneVT())
+	r.Mask = (*fieldmaskpb.FieldMask)((*fieldmaskpb1.FieldMask)(m.Mask).CloneVT())
+	r.BoxedDouble = (*wrapperspb.DoubleValue)((*wrapperspb1.DoubleValue)(m.BoxedDouble).CloneVT())
+	r.BoxedFloat = (*wrapperspb.FloatValue)((*wrapperspb1.FloatValue)(m.BoxedFloat).CloneVT())
+	r.BoxedInt64 = (*wrapperspb.Int64Value)((*wrapperspb1.Int64Value)(m.BoxedInt64).CloneVT())
+	r.BoxedUint64 = (*wrapperspb.UInt64Value)((*wrapperspb1.UInt64Value)(m.BoxedUint64).CloneVT())
+	r.BoxedInt32 = (*wrapperspb.Int32Value)((*wrapperspb1.Int32Value)(m.BoxedInt32).CloneVT())
+	r.BoxedUint32 = (*wrapperspb.UInt32Value)((*wrapperspb1.UInt32Value)(m.BoxedUint32).CloneVT())
+	r.BoxedBool = (*wrapperspb.BoolValue)((*wrapperspb1.BoolValue)(m.BoxedBool).CloneVT())
+	r.BoxedString = (*wrapperspb.StringValue)((*wrapperspb1.StringValue)(m.BoxedString).CloneVT())
+	r.BoxedBytes = (*wrapperspb.BytesValue)((*wrapperspb1.BytesValue)(m.BoxedBytes).CloneVT())
+	if rhs := m.Items; rhs != nil {
+		tmpContainer := make([]*Flat_Item, len(rhs))
+		for k, v := range rhs {
+			tmpContainer[k] = v.CloneVT()
+		}
+		r.Items = tmpContainer
+	}
+	if rhs := m.Note; rhs != nil {
+		tmpVal := *rhs
+		r.Note = &tmpVal
+	}
+	if rhs := m.Flag; rhs != nil {
+		tmpVal := *rhs
+		r.Flag = &tmpVal
+	}
+	if rhs := m.Tags; rhs != nil {
+		tmpContainer := make([]string, len(rhs))
+		copy(tmpContainer, rhs)
+		r.Tags = tmpContainer
+	}
+	if rhs := m.ById; rhs != nil {
+		tmpContainer := make(map[uint64]*Flat_Item, len(rhs))
+		for k, v := range rhs {
+			tmpContainer[k] = v.CloneVT()
+		}
+		r.ById = tmpContainer
+	}
+	if rhs := m.Unpacked; rhs != nil {
+		tmpContainer := make([]int32, len(rhs))
+		copy(tmpContainer, rhs)
+		r.Unpacked = tmpContainer
+	}
+	if rhs := m.Ratios; rhs != nil {
+		tmpContainer := make([]float64, len(rhs))
+		copy(tmpContainer, rhs)
+		r.Ratios = tmpContainer
+	}
+	if rhs := m.Imported; rhs != nil {
+		if vtpb, ok := interface{}(rhs).(interface{ CloneVT() *v1.Instance }); ok {
+			r.Imported = vtpb.CloneVT()
+		} else {
+			r.Imported = proto.Clone(rhs).(*v1.Instance)
+		}
+	}
+	if rhs := m.ManyImported; rhs != nil {
+		tmpContainer := make([]*v1.Participant, len(rhs))
+		for k, v := range rhs {
+			if vtpb, ok := interface{}(v).(interface{ CloneVT() *v1.Participant }); ok {
+				tmpContainer[k] = vtpb.CloneVT()
+			} else {
+				tmpContainer[k] = proto.Clone(v).(*v1.Participant)
+			}
+		}
+		r.ManyImported = tmpContainer
+	}
+	if rhs := m.Times; rhs != nil {
+		tmpContainer := make([]*timestamppb.Timestamp, len(rhs))
+		for k, v := range rhs {
+			tmpContainer[k] = (*timestamppb.Timestamp)((*timestamppb1.Timestamp)(v).CloneVT())
+		}
+		r.Times = tmpContainer
+	}
+	if rhs := m.Distant; rhs != nil {
+		tmpContainer := make([]*Flat_Item, len(rhs))
+		for k, v := range rhs {
+			tmpContainer[k] = v.CloneVT()
+		}
+		r.Distant = tmpContainer
+	}
+	if len(m.unknownFields) > 0 {
+		r.unknownFields = make([]byte, len(m.unknownFields))
+		copy(r.unknownFields, m.unknownFields)
+	}
+	return r
+}
+
+func (m *Flat) CloneMessageVT() proto.Message {
+	return m.CloneVT()
+}
+
+func (m *Wide) CloneVT() *Wide {
+	if m == nil {
+		return (*Wide)(nil)
+	}
+	r := new(Wide)
+	r.Item = m.Item.CloneVT()
+	r.N2 = m.N2
+	r.N3 = m.N3
+	r.N4 = m.N4
+	r.N5 = m.N5
+	r.N6 = m.N6
+	r.N7 = m.N7
+	r.N8 = m.N8
+	r.N9 = m.N9
+	r.N10 = m.N10
+	r.N11 = m.N11
+	r.N12 = m.N12
+	r.N13 = m.N13
+	r.N14 = m.N14
+	r.N15 = m.N15
+	r.N16 = m.N16
+	r.N17 = m.N17
+	r.N18 = m.N18
+	r.N19 = m.N19
+	r.N20 = m.N20
+	r.N21 = m.N21
+	r.N22 = m.N22
+	r.N23 = m.N23
+	r.N24 = m.N24
+	r.N25 = m.N25
+	if len(m.unknownFields) > 0 {
+		r.unknownFields = make([]byte, len(m.unknownFields))
+		copy(r.unknownFields, m.unknownFields)
+	}
+	return r
+}
+
+func (m *Wide) CloneMessageVT() proto.Message {
+	return m.CloneVT()
+}
+
+func (m *Strict) CloneVT() *Strict {
+	if m == nil {
+		return (*Strict)(nil)
+	}
+	r := new(Strict)
+	if rhs := m.Part; rhs != nil {
+		if vtpb, ok := interface{}(rhs).(interface {
+			CloneVT() *descriptorpb.UninterpretedOption_NamePart
+		}); ok {
+			r.Part = vtpb.CloneVT()
+		} else {
+			r.Part = proto.Clone(rhs).(*descriptorpb.UninterpretedOption_NamePart)
+		}
+	}
+	if len(m.unknownFields) > 0 {
+		r.unknownFields = make([]byte, len(m.unknownFields))
+		copy(r.unknownFields, m.unknownFields)
+	}
+	return r
+}
+
+func (m *Strict) CloneMessageVT() proto.Message {
+	return m.CloneVT()
+}
+
+func (m *Clash) CloneVT() *Clash {
+	if m == nil {
+		return (*Clash)(nil)
+	}
+	r := new(Clash)
+	r.NewWire = m.NewWire
+	if len(m.unknownFields) > 0 {
+		r.unknownFields = make([]byte, len(m.unknownFields))
+		copy(r.unknownFields, m.unknownFields)
+	}
+	return r
+}
+
+func (m *Clash) CloneMessageVT() proto.Message {
+	return m.CloneVT()
+}
+
 func (this *Sample) EqualVT(that *Sample) bool {
 	if this == that {
 		return true
@@ -602,13 +824,13 @@ func (this *Sample) EqualVT(that *Sample) bool {
 	if !(*anypb1.Any)(this.Any).EqualVT((*anypb1.Any)(that.Any)) {
 		return false
 	}
-	if equal, ok := interface{}(this.Plain).(interface {
-		EqualVT(*descriptorpb.UninterpretedOption_NamePart) bool
+	if equal, ok := interface{}(this.Foreign).(interface {
+		EqualVT(*descriptorpb.GeneratedCodeInfo_Annotation) bool
 	}); ok {
-		if !equal.EqualVT(that.Plain) {
+		if !equal.EqualVT(that.Foreign) {
 			return false
 		}
-	} else if !proto.Equal(this.Plain, that.Plain) {
+	} else if !proto.Equal(this.Foreign, that.Foreign) {
 		return false
 	}
 	if this.Distant != that.Distant {
@@ -1053,6 +1275,9 @@ func (this *Shapes) EqualVT(that *Shapes) bool {
 	if !this.Sample.EqualVT(that.Sample) {
 		return false
 	}
+	if !this.Flat.EqualVT(that.Flat) {
+		return false
+	}
 	return string(this.unknownFields) == string(that.unknownFields)
 }
 
@@ -1173,6 +1398,362 @@ func (this *Shapes_ChosenShapes) EqualVT(thatIface isShapes_Choice) bool {
 	return true
 }
 
+func (this *Flat_Item) EqualVT(that *Flat_Item) bool {
+	if this == that {
+		return true
+	} else if this == nil || that == nil {
+		return false
+	}
+	if this.Name != that.Name {
+		return false
+	}
+	if this.Count != that.Count {
+		return false
+	}
+	if p, q := this.Limit, that.Limit; (p == nil && q != nil) || (p != nil && (q == nil || *p != *q)) {
+		return false
+	}
+	if len(this.Marks) != len(that.Marks) {
+		return false
+	}
+	for i, vx := range this.Marks {
+		vy := that.Marks[i]
+		if vx != vy {
+			return false
+		}
+	}
+	if string(this.Data) != string(that.Data) {
+		return false
+	}
+	return string(this.unknownFields) == string(that.unknownFields)
+}
+
+func (this *Flat_Item) EqualMessageVT(thatMsg proto.Message) bool {
+	that, ok := thatMsg.(*Flat_Item)
+	if !ok {
+		return false
+	}
+	return this.EqualVT(that)
+}
+func (this *Flat) EqualVT(that *Flat) bool {
+	if this == that {
+		return true
+	} else if this == nil || that == nil {
+		return false
+	}
+	if len(this.Items) != len(that.Items) {
+		return false
+	}
+	for i, vx := range this.Items {
+		vy := that.Items[i]
+		if p, q := vx, vy; p != q {
+			if p == nil {
+				p = &Flat_Item{}
+			}
+			if q == nil {
+				q = &Flat_Item{}
+			}
+			if !p.EqualVT(q) {
+				return false
+			}
+		}
+	}
+	if p, q := this.Note, that.Note; (p == nil && q != nil) || (p != nil && (q == nil || *p != *q)) {
+		return false
+	}
+	if p, q := this.Flag, that.Flag; (p == nil && q != nil) || (p != nil && (q == nil || *p != *q)) {
+		return false
+	}
+	if len(this.Tags) != len(that.Tags) {
+		return false
+	}
+	for i, vx := range this.Tags {
+		vy := that.Tags[i]
+		if vx != vy {
+			return false
+		}
+	}
+	if len(this.ById) != len(that.ById) {
+		return false
+	}
+	for i, vx := range this.ById {
+		vy, ok := that.ById[i]
+		if !ok {
+			return false
+		}
+		if p, q := vx, vy; p != q {
+			if p == nil {
+				p = &Flat_Item{}
+			}
+			if q == nil {
+				q = &Flat_Item{}
+			}
+			if !p.EqualVT(q) {
+				return false
+			}
+		}
+	}
+	if len(this.Unpacked) != len(that.Unpacked) {
+		return false
+	}
+	for i, vx := range this.Unpacked {
+		vy := that.Unpacked[i]
+		if vx != vy {
+			return false
+		}
+	}
+	if len(this.Ratios) != len(that.Ratios) {
+		return false
+	}
+	for i, vx := range this.Ratios {
+		vy := that.Ratios[i]
+		if vx != vy {
+			return false
+		}
+	}
+	if equal, ok := interface{}(this.Imported).(interface{ EqualVT(*v1.Instance) bool }); ok {
+		if !equal.EqualVT(that.Imported) {
+			return false
+		}
+	} else if !proto.Equal(this.Imported, that.Imported) {
+		return false
+	}
+	if len(this.ManyImported) != len(that.ManyImported) {
+		return false
+	}
+	for i, vx := range this.ManyImported {
+		vy := that.ManyImported[i]
+		if p, q := vx, vy; p != q {
+			if p == nil {
+				p = &v1.Participant{}
+			}
+			if q == nil {
+				q = &v1.Participant{}
+			}
+			if equal, ok := interface{}(p).(interface{ EqualVT(*v1.Participant) bool }); ok {
+				if !equal.EqualVT(q) {
+					return false
+				}
+			} else if !proto.Equal(p, q) {
+				return false
+			}
+		}
+	}
+	if len(this.Times) != len(that.Times) {
+		return false
+	}
+	for i, vx := range this.Times {
+		vy := that.Times[i]
+		if p, q := vx, vy; p != q {
+			if p == nil {
+				p = &timestamppb.Timestamp{}
+			}
+			if q == nil {
+				q = &timestamppb.Timestamp{}
+			}
+			if !(*timestamppb1.Timestamp)(p).EqualVT((*timestamppb1.Timestamp)(q)) {
+				return false
+			}
+		}
+	}
+	if !(*durationpb1.Duration)(this.Duration).EqualVT((*durationpb1.Duration)(that.Duration)) {
+		return false
+	}
+	if !(*emptypb1.Empty)(this.Empty).EqualVT((*emptypb1.Empty)(that.Empty)) {
+		return false
+	}
+	if !(*fieldmaskpb1.FieldMask)(this.Mask).EqualVT((*fieldmaskpb1.FieldMask)(that.Mask)) {
+		return false
+	}
+	if !(*wrapperspb1.DoubleValue)(this.BoxedDouble).EqualVT((*wrapperspb1.DoubleValue)(that.BoxedDouble)) {
+		return false
+	}
+	if !(*wrapperspb1.FloatValue)(this.BoxedFloat).EqualVT((*wrapperspb1.FloatValue)(that.BoxedFloat)) {
+		return false
+	}
+	if !(*wrapperspb1.Int64Value)(this.BoxedInt64).EqualVT((*wrapperspb1.Int64Value)(that.BoxedInt64)) {
+		return false
+	}
+	if !(*wrapperspb1.UInt64Value)(this.BoxedUint64).EqualVT((*wrapperspb1.UInt64Value)(that.BoxedUint64)) {
+		return false
+	}
+	if !(*wrapperspb1.Int32Value)(this.BoxedInt32).EqualVT((*wrapperspb1.Int32Value)(that.BoxedInt32)) {
+		return false
+	}
+	if !(*wrapperspb1.UInt32Value)(this.BoxedUint32).EqualVT((*wrapperspb1.UInt32Value)(that.BoxedUint32)) {
+		return false
+	}
+	if !(*wrapperspb1.BoolValue)(this.BoxedBool).EqualVT((*wrapperspb1.BoolValue)(that.BoxedBool)) {
+		return false
+	}
+	if !(*wrapperspb1.StringValue)(this.BoxedString).EqualVT((*wrapperspb1.StringValue)(that.BoxedString)) {
+		return false
+	}
+	if !(*wrapperspb1.BytesValue)(this.BoxedBytes).EqualVT((*wrapperspb1.BytesValue)(that.BoxedBytes)) {
+		return false
+	}
+	if len(this.Distant) != len(that.Distant) {
+		return false
+	}
+	for i, vx := range this.Distant {
+		vy := that.Distant[i]
+		if p, q := vx, vy; p != q {
+			if p == nil {
+				p = &Flat_Item{}
+			}
+			if q == nil {
+				q = &Flat_Item{}
+			}
+			if !p.EqualVT(q) {
+				return false
+			}
+		}
+	}
+	return string(this.unknownFields) == string(that.unknownFields)
+}
+
+func (this *Flat) EqualMessageVT(thatMsg proto.Message) bool {
+	that, ok := thatMsg.(*Flat)
+	if !ok {
+		return false
+	}
+	return this.EqualVT(that)
+}
+func (this *Wide) EqualVT(that *Wide) bool {
+	if this == that {
+		return true
+	} else if this == nil || that == nil {
+		return false
+	}
+	if !this.Item.EqualVT(that.Item) {
+		return false
+	}
+	if this.N2 != that.N2 {
+		return false
+	}
+	if this.N3 != that.N3 {
+		return false
+	}
+	if this.N4 != that.N4 {
+		return false
+	}
+	if this.N5 != that.N5 {
+		return false
+	}
+	if this.N6 != that.N6 {
+		return false
+	}
+	if this.N7 != that.N7 {
+		return false
+	}
+	if this.N8 != that.N8 {
+		return false
+	}
+	if this.N9 != that.N9 {
+		return false
+	}
+	if this.N10 != that.N10 {
+		return false
+	}
+	if this.N11 != that.N11 {
+		return false
+	}
+	if this.N12 != that.N12 {
+		return false
+	}
+	if this.N13 != that.N13 {
+		return false
+	}
+	if this.N14 != that.N14 {
+		return false
+	}
+	if this.N15 != that.N15 {
+		return false
+	}
+	if this.N16 != that.N16 {
+		return false
+	}
+	if this.N17 != that.N17 {
+		return false
+	}
+	if this.N18 != that.N18 {
+		return false
+	}
+	if this.N19 != that.N19 {
+		return false
+	}
+	if this.N20 != that.N20 {
+		return false
+	}
+	if this.N21 != that.N21 {
+		return false
+	}
+	if this.N22 != that.N22 {
+		return false
+	}
+	if this.N23 != that.N23 {
+		return false
+	}
+	if this.N24 != that.N24 {
+		return false
+	}
+	if this.N25 != that.N25 {
+		return false
+	}
+	return string(this.unknownFields) == string(that.unknownFields)
+}
+
+func (this *Wide) EqualMessageVT(thatMsg proto.Message) bool {
+	that, ok := thatMsg.(*Wide)
+	if !ok {
+		return false
+	}
+	return this.EqualVT(that)
+}
+func (this *Strict) EqualVT(that *Strict) bool {
+	if this == that {
+		return true
+	} else if this == nil || that == nil {
+		return false
+	}
+	if equal, ok := interface{}(this.Part).(interface {
+		EqualVT(*descriptorpb.UninterpretedOption_NamePart) bool
+	}); ok {
+		if !equal.EqualVT(that.Part) {
+			return false
+		}
+	} else if !proto.Equal(this.Part, that.Part) {
+		return false
+	}
+	return string(this.unknownFields) == string(that.unknownFields)
+}
+
+func (this *Strict) EqualMessageVT(thatMsg proto.Message) bool {
+	that, ok := thatMsg.(*Strict)
+	if !ok {
+		return false
+	}
+	return this.EqualVT(that)
+}
+func (this *Clash) EqualVT(that *Clash) bool {
+	if this == that {
+		return true
+	} else if this == nil || that == nil {
+		return false
+	}
+	if this.NewWire != that.NewWire {
+		return false
+	}
+	return string(this.unknownFields) == string(that.unknownFields)
+}
+
+func (this *Clash) EqualMessageVT(thatMsg proto.Message) bool {
+	that, ok := thatMsg.(*Clash)
+	if !ok {
+		return false
+	}
+	return this.EqualVT(that)
+}
 func (m *Sample) MarshalVT() (dAtA []byte, err error) {
 	if m == nil {
 		return nil, nil
@@ -1232,8 +1813,8 @@ func (m *Sample) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0xc2
 	}
-	if m.Plain != nil {
-		if vtmsg, ok := interface{}(m.Plain).(interface {
+	if m.Foreign != nil {
+		if vtmsg, ok := interface{}(m.Foreign).(interface {
 			MarshalToSizedBufferVT([]byte) (int, error)
 		}); ok {
 			size, err := vtmsg.MarshalToSizedBufferVT(dAtA[:i])
@@ -1243,7 +1824,7 @@ func (m *Sample) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 			i -= size
 			i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
 		} else {
-			encoded, err := proto.Marshal(m.Plain)
+			encoded, err := proto.Marshal(m.Foreign)
 			if err != nil {
 				return 0, err
 			}
@@ -1584,6 +2165,18 @@ func (m *Shapes) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 			return 0, err
 		}
 		i -= size
+	}
+	if m.Flat != nil {
+		size, err := m.Flat.MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		i--
+		dAtA[i] = 0x4
+		i--
+		dAtA[i] = 0x8a
 	}
 	if m.Sample != nil {
 		size, err := m.Sample.MarshalToSizedBufferVT(dAtA[:i])
@@ -2350,6 +2943,680 @@ func (m *Shapes_ChosenShapes) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	}
 	return len(dAtA) - i, nil
 }
+func (m *Flat_Item) MarshalVT() (dAtA []byte, err error) {
+	if m == nil {
+		return nil, nil
+	}
+	size := m.SizeVT()
+	dAtA = make([]byte, size)
+	n, err := m.MarshalToSizedBufferVT(dAtA[:size])
+	if err != nil {
+		return nil, err
+	}
+	return dAtA[:n], nil
+}
+
+func (m *Flat_Item) MarshalToVT(dAtA []byte) (int, error) {
+	size := m.SizeVT()
+	return m.MarshalToSizedBufferVT(dAtA[:size])
+}
+
+func (m *Flat_Item) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+	if m == nil {
+		return 0, nil
+	}
+	i := len(dAtA)
+	_ = i
+	var l int
+	_ = l
+	if m.unknownFields != nil {
+		i -= len(m.unknownFields)
+		copy(dAtA[i:], m.unknownFields)
+	}
+	if len(m.Data) > 0 {
+		i -= len(m.Data)
+		copy(dAtA[i:], m.Data)
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.Data)))
+		i--
+		dAtA[i] = 0x2a
+	}
+	if len(m.Marks) > 0 {
+		var pksize2 int
+		for _, num := range m.Marks {
+			pksize2 += protohelpers.SizeOfZigzag(uint64(num))
+		}
+		i -= pksize2
+		j1 := i
+		for _, num := range m.Marks {
+			x3 := (uint64(num) << 1) ^ uint64((num >> 63))
+			for x3 >= 1<<7 {
+				dAtA[j1] = uint8(uint64(x3)&0x7f | 0x80)
+				j1++
+				x3 >>= 7
+			}
+			dAtA[j1] = uint8(x3)
+			j1++
+		}
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(pksize2))
+		i--
+		dAtA[i] = 0x22
+	}
+	if m.Limit != nil {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(*m.Limit))
+		i--
+		dAtA[i] = 0x18
+	}
+	if m.Count != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Count))
+		i--
+		dAtA[i] = 0x10
+	}
+	if len(m.Name) > 0 {
+		i -= len(m.Name)
+		copy(dAtA[i:], m.Name)
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.Name)))
+		i--
+		dAtA[i] = 0xa
+	}
+	return len(dAtA) - i, nil
+}
+
+func (m *Flat) MarshalVT() (dAtA []byte, err error) {
+	if m == nil {
+		return nil, nil
+	}
+	size := m.SizeVT()
+	dAtA = make([]byte, size)
+	n, err := m.MarshalToSizedBufferVT(dAtA[:size])
+	if err != nil {
+		return nil, err
+	}
+	return dAtA[:n], nil
+}
+
+func (m *Flat) MarshalToVT(dAtA []byte) (int, error) {
+	size := m.SizeVT()
+	return m.MarshalToSizedBufferVT(dAtA[:size])
+}
+
+func (m *Flat) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+	if m == nil {
+		return 0, nil
+	}
+	i := len(dAtA)
+	_ = i
+	var l int
+	_ = l
+	if m.unknownFields != nil {
+		i -= len(m.unknownFields)
+		copy(dAtA[i:], m.unknownFields)
+	}
+	if len(m.Distant) > 0 {
+		for iNdEx := len(m.Distant) - 1; iNdEx >= 0; iNdEx-- {
+			size, err := m.Distant[iNdEx].MarshalToSizedBufferVT(dAtA[:i])
+			if err != nil {
+				return 0, err
+			}
+			i -= size
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+			i--
+			dAtA[i] = 0x1
+			i--
+			dAtA[i] = 0x92
+			i--
+			dAtA[i] = 0xbe
+			i--
+			dAtA[i] = 0x82
+		}
+	}
+	if m.BoxedBytes != nil {
+		size, err := (*wrapperspb1.BytesValue)(m.BoxedBytes).MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xb2
+	}
+	if m.BoxedString != nil {
+		size, err := (*wrapperspb1.StringValue)(m.BoxedString).MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xaa
+	}
+	if m.BoxedBool != nil {
+		size, err := (*wrapperspb1.BoolValue)(m.BoxedBool).MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xa2
+	}
+	if m.BoxedUint32 != nil {
+		size, err := (*wrapperspb1.UInt32Value)(m.BoxedUint32).MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0x9a
+	}
+	if m.BoxedInt32 != nil {
+		size, err := (*wrapperspb1.Int32Value)(m.BoxedInt32).MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0x92
+	}
+	if m.BoxedUint64 != nil {
+		size, err := (*wrapperspb1.UInt64Value)(m.BoxedUint64).MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0x8a
+	}
+	if m.BoxedInt64 != nil {
+		size, err := (*wrapperspb1.Int64Value)(m.BoxedInt64).MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0x82
+	}
+	if m.BoxedFloat != nil {
+		size, err := (*wrapperspb1.FloatValue)(m.BoxedFloat).MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		i--
+		dAtA[i] = 0x7a
+	}
+	if m.BoxedDouble != nil {
+		size, err := (*wrapperspb1.DoubleValue)(m.BoxedDouble).MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		i--
+		dAtA[i] = 0x72
+	}
+	if m.Mask != nil {
+		size, err := (*fieldmaskpb1.FieldMask)(m.Mask).MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		i--
+		dAtA[i] = 0x6a
+	}
+	if m.Empty != nil {
+		size, err := (*emptypb1.Empty)(m.Empty).MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		i--
+		dAtA[i] = 0x62
+	}
+	if m.Duration != nil {
+		size, err := (*durationpb1.Duration)(m.Duration).MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		i--
+		dAtA[i] = 0x5a
+	}
+	if len(m.Times) > 0 {
+		for iNdEx := len(m.Times) - 1; iNdEx >= 0; iNdEx-- {
+			size, err := (*timestamppb1.Timestamp)(m.Times[iNdEx]).MarshalToSizedBufferVT(dAtA[:i])
+			if err != nil {
+				return 0, err
+			}
+			i -= size
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+			i--
+			dAtA[i] = 0x52
+		}
+	}
+	if len(m.ManyImported) > 0 {
+		for iNdEx := len(m.ManyImported) - 1; iNdEx >= 0; iNdEx-- {
+			if vtmsg, ok := interface{}(m.ManyImported[iNdEx]).(interface {
+				MarshalToSizedBufferVT([]byte) (int, error)
+			}); ok {
+				size, err := vtmsg.MarshalToSizedBufferVT(dAtA[:i])
+				if err != nil {
+					return 0, err
+				}
+				i -= size
+				i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+			} else {
+				encoded, err := proto.Marshal(m.ManyImported[iNdEx])
+				if err != nil {
+					return 0, err
+				}
+				i -= len(encoded)
+				copy(dAtA[i:], encoded)
+				i = protohelpers.EncodeVarint(dAtA, i, uint64(len(encoded)))
+			}
+			i--
+			dAtA[i] = 0x4a
+		}
+	}
+	if m.Imported != nil {
+		if vtmsg, ok := interface{}(m.Imported).(interface {
+			MarshalToSizedBufferVT([]byte) (int, error)
+		}); ok {
+			size, err := vtmsg.MarshalToSizedBufferVT(dAtA[:i])
+			if err != nil {
+				return 0, err
+			}
+			i -= size
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		} else {
+			encoded, err := proto.Marshal(m.Imported)
+			if err != nil {
+				return 0, err
+			}
+			i -= len(encoded)
+			copy(dAtA[i:], encoded)
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(len(encoded)))
+		}
+		i--
+		dAtA[i] = 0x42
+	}
+	if len(m.Ratios) > 0 {
+		for iNdEx := len(m.Ratios) - 1; iNdEx >= 0; iNdEx-- {
+			f1 := math.Float64bits(float64(m.Ratios[iNdEx]))
+			i -= 8
+			binary.LittleEndian.PutUint64(dAtA[i:], uint64(f1))
+		}
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.Ratios)*8))
+		i--
+		dAtA[i] = 0x3a
+	}
+	if len(m.Unpacked) > 0 {
+		for iNdEx := len(m.Unpacked) - 1; iNdEx >= 0; iNdEx-- {
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Unpacked[iNdEx]))
+			i--
+			dAtA[i] = 0x30
+		}
+	}
+	if len(m.ById) > 0 {
+		for k := range m.ById {
+			v := m.ById[k]
+			baseI := i
+			size, err := v.MarshalToSizedBufferVT(dAtA[:i])
+			if err != nil {
+				return 0, err
+			}
+			i -= size
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+			i--
+			dAtA[i] = 0x12
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(k))
+			i--
+			dAtA[i] = 0x8
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(baseI-i))
+			i--
+			dAtA[i] = 0x2a
+		}
+	}
+	if len(m.Tags) > 0 {
+		for iNdEx := len(m.Tags) - 1; iNdEx >= 0; iNdEx-- {
+			i -= len(m.Tags[iNdEx])
+			copy(dAtA[i:], m.Tags[iNdEx])
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.Tags[iNdEx])))
+			i--
+			dAtA[i] = 0x22
+		}
+	}
+	if m.Flag != nil {
+		i--
+		if *m.Flag {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x18
+	}
+	if m.Note != nil {
+		i -= len(*m.Note)
+		copy(dAtA[i:], *m.Note)
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(*m.Note)))
+		i--
+		dAtA[i] = 0x12
+	}
+	if len(m.Items) > 0 {
+		for iNdEx := len(m.Items) - 1; iNdEx >= 0; iNdEx-- {
+			size, err := m.Items[iNdEx].MarshalToSizedBufferVT(dAtA[:i])
+			if err != nil {
+				return 0, err
+			}
+			i -= size
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+			i--
+			dAtA[i] = 0xa
+		}
+	}
+	return len(dAtA) - i, nil
+}
+
+func (m *Wide) MarshalVT() (dAtA []byte, err error) {
+	if m == nil {
+		return nil, nil
+	}
+	size := m.SizeVT()
+	dAtA = make([]byte, size)
+	n, err := m.MarshalToSizedBufferVT(dAtA[:size])
+	if err != nil {
+		return nil, err
+	}
+	return dAtA[:n], nil
+}
+
+func (m *Wide) MarshalToVT(dAtA []byte) (int, error) {
+	size := m.SizeVT()
+	return m.MarshalToSizedBufferVT(dAtA[:size])
+}
+
+func (m *Wide) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+	if m == nil {
+		return 0, nil
+	}
+	i := len(dAtA)
+	_ = i
+	var l int
+	_ = l
+	if m.unknownFields != nil {
+		i -= len(m.unknownFields)
+		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.N25 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N25))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xc8
+	}
+	if m.N24 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N24))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xc0
+	}
+	if m.N23 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N23))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xb8
+	}
+	if m.N22 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N22))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xb0
+	}
+	if m.N21 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N21))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xa8
+	}
+	if m.N20 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N20))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xa0
+	}
+	if m.N19 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N19))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0x98
+	}
+	if m.N18 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N18))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0x90
+	}
+	if m.N17 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N17))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0x88
+	}
+	if m.N16 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N16))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0x80
+	}
+	if m.N15 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N15))
+		i--
+		dAtA[i] = 0x78
+	}
+	if m.N14 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N14))
+		i--
+		dAtA[i] = 0x70
+	}
+	if m.N13 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N13))
+		i--
+		dAtA[i] = 0x68
+	}
+	if m.N12 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N12))
+		i--
+		dAtA[i] = 0x60
+	}
+	if m.N11 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N11))
+		i--
+		dAtA[i] = 0x58
+	}
+	if m.N10 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N10))
+		i--
+		dAtA[i] = 0x50
+	}
+	if m.N9 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N9))
+		i--
+		dAtA[i] = 0x48
+	}
+	if m.N8 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N8))
+		i--
+		dAtA[i] = 0x40
+	}
+	if m.N7 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N7))
+		i--
+		dAtA[i] = 0x38
+	}
+	if m.N6 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N6))
+		i--
+		dAtA[i] = 0x30
+	}
+	if m.N5 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N5))
+		i--
+		dAtA[i] = 0x28
+	}
+	if m.N4 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N4))
+		i--
+		dAtA[i] = 0x20
+	}
+	if m.N3 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N3))
+		i--
+		dAtA[i] = 0x18
+	}
+	if m.N2 != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.N2))
+		i--
+		dAtA[i] = 0x10
+	}
+	if m.Item != nil {
+		size, err := m.Item.MarshalToSizedBufferVT(dAtA[:i])
+		if err != nil {
+			return 0, err
+		}
+		i -= size
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		i--
+		dAtA[i] = 0xa
+	}
+	return len(dAtA) - i, nil
+}
+
+func (m *Strict) MarshalVT() (dAtA []byte, err error) {
+	if m == nil {
+		return nil, nil
+	}
+	size := m.SizeVT()
+	dAtA = make([]byte, size)
+	n, err := m.MarshalToSizedBufferVT(dAtA[:size])
+	if err != nil {
+		return nil, err
+	}
+	return dAtA[:n], nil
+}
+
+func (m *Strict) MarshalToVT(dAtA []byte) (int, error) {
+	size := m.SizeVT()
+	return m.MarshalToSizedBufferVT(dAtA[:size])
+}
+
+func (m *Strict) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+	if m == nil {
+		return 0, nil
+	}
+	i := len(dAtA)
+	_ = i
+	var l int
+	_ = l
+	if m.unknownFields != nil {
+		i -= len(m.unknownFields)
+		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.Part != nil {
+		if vtmsg, ok := interface{}(m.Part).(interface {
+			MarshalToSizedBufferVT([]byte) (int, error)
+		}); ok {
+			size, err := vtmsg.MarshalToSizedBufferVT(dAtA[:i])
+			if err != nil {
+				return 0, err
+			}
+			i -= size
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		} else {
+			encoded, err := proto.Marshal(m.Part)
+			if err != nil {
+				return 0, err
+			}
+			i -= len(encoded)
+			copy(dAtA[i:], encoded)
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(len(encoded)))
+		}
+		i--
+		dAtA[i] = 0xa
+	}
+	return len(dAtA) - i, nil
+}
+
+func (m *Clash) MarshalVT() (dAtA []byte, err error) {
+	if m == nil {
+		return nil, nil
+	}
+	size := m.SizeVT()
+	dAtA = make([]byte, size)
+	n, err := m.MarshalToSizedBufferVT(dAtA[:size])
+	if err != nil {
+		return nil, err
+	}
+	return dAtA[:n], nil
+}
+
+func (m *Clash) MarshalToVT(dAtA []byte) (int, error) {
+	size := m.SizeVT()
+	return m.MarshalToSizedBufferVT(dAtA[:size])
+}
+
+func (m *Clash) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+	if m == nil {
+		return 0, nil
+	}
+	i := len(dAtA)
+	_ = i
+	var l int
+	_ = l
+	if m.unknownFields != nil {
+		i -= len(m.unknownFields)
+		copy(dAtA[i:], m.unknownFields)
+	}
+	if len(m.NewWire) > 0 {
+		i -= len(m.NewWire)
+		copy(dAtA[i:], m.NewWire)
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.NewWire)))
+		i--
+		dAtA[i] = 0xa
+	}
+	return len(dAtA) - i, nil
+}
+
 func (m *Sample) SizeVT() (n int) {
 	if m == nil {
 		return 0
@@ -2455,13 +3722,13 @@ func (m *Sample) SizeVT() (n int) {
 		l = (*anypb1.Any)(m.Any).SizeVT()
 		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
-	if m.Plain != nil {
-		if size, ok := interface{}(m.Plain).(interface {
+	if m.Foreign != nil {
+		if size, ok := interface{}(m.Foreign).(interface {
 			SizeVT() int
 		}); ok {
 			l = size.SizeVT()
 		} else {
-			l = proto.Size(m.Plain)
+			l = proto.Size(m.Foreign)
 		}
 		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
@@ -2774,6 +4041,10 @@ func (m *Shapes) SizeVT() (n int) {
 		l = m.Sample.SizeVT()
 		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
+	if m.Flat != nil {
+		l = m.Flat.SizeVT()
+		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -2837,5 +4108,287 @@ func (m *Shapes_ChosenShapes) SizeVT() (n int) {
 	} else {
 		n += 3
 	}
+	return n
+}
+func (m *Flat_Item) SizeVT() (n int) {
+	if m == nil {
+		return 0
+	}
+	var l int
+	_ = l
+	l = len(m.Name)
+	if l > 0 {
+		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.Count != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.Count))
+	}
+	if m.Limit != nil {
+		n += 1 + protohelpers.SizeOfVarint(uint64(*m.Limit))
+	}
+	if len(m.Marks) > 0 {
+		l = 0
+		for _, e := range m.Marks {
+			l += protohelpers.SizeOfZigzag(uint64(e))
+		}
+		n += 1 + protohelpers.SizeOfVarint(uint64(l)) + l
+	}
+	l = len(m.Data)
+	if l > 0 {
+		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	n += len(m.unknownFields)
+	return n
+}
+
+func (m *Flat) SizeVT() (n int) {
+	if m == nil {
+		return 0
+	}
+	var l int
+	_ = l
+	if len(m.Items) > 0 {
+		for _, e := range m.Items {
+			l = e.SizeVT()
+			n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+		}
+	}
+	if m.Note != nil {
+		l = len(*m.Note)
+		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.Flag != nil {
+		n += 2
+	}
+	if len(m.Tags) > 0 {
+		for _, s := range m.Tags {
+			l = len(s)
+			n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+		}
+	}
+	if len(m.ById) > 0 {
+		for k, v := range m.ById {
+			_ = k
+			_ = v
+			l = 0
+			if v != nil {
+				l = v.SizeVT()
+			}
+			l += 1 + protohelpers.SizeOfVarint(uint64(l))
+			mapEntrySize := 1 + protohelpers.SizeOfVarint(uint64(k)) + l
+			n += mapEntrySize + 1 + protohelpers.SizeOfVarint(uint64(mapEntrySize))
+		}
+	}
+	if len(m.Unpacked) > 0 {
+		for _, e := range m.Unpacked {
+			n += 1 + protohelpers.SizeOfVarint(uint64(e))
+		}
+	}
+	if len(m.Ratios) > 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(len(m.Ratios)*8)) + len(m.Ratios)*8
+	}
+	if m.Imported != nil {
+		if size, ok := interface{}(m.Imported).(interface {
+			SizeVT() int
+		}); ok {
+			l = size.SizeVT()
+		} else {
+			l = proto.Size(m.Imported)
+		}
+		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if len(m.ManyImported) > 0 {
+		for _, e := range m.ManyImported {
+			if size, ok := interface{}(e).(interface {
+				SizeVT() int
+			}); ok {
+				l = size.SizeVT()
+			} else {
+				l = proto.Size(e)
+			}
+			n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+		}
+	}
+	if len(m.Times) > 0 {
+		for _, e := range m.Times {
+			l = (*timestamppb1.Timestamp)(e).SizeVT()
+			n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+		}
+	}
+	if m.Duration != nil {
+		l = (*durationpb1.Duration)(m.Duration).SizeVT()
+		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.Empty != nil {
+		l = (*emptypb1.Empty)(m.Empty).SizeVT()
+		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.Mask != nil {
+		l = (*fieldmaskpb1.FieldMask)(m.Mask).SizeVT()
+		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.BoxedDouble != nil {
+		l = (*wrapperspb1.DoubleValue)(m.BoxedDouble).SizeVT()
+		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.BoxedFloat != nil {
+		l = (*wrapperspb1.FloatValue)(m.BoxedFloat).SizeVT()
+		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.BoxedInt64 != nil {
+		l = (*wrapperspb1.Int64Value)(m.BoxedInt64).SizeVT()
+		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.BoxedUint64 != nil {
+		l = (*wrapperspb1.UInt64Value)(m.BoxedUint64).SizeVT()
+		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.BoxedInt32 != nil {
+		l = (*wrapperspb1.Int32Value)(m.BoxedInt32).SizeVT()
+		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.BoxedUint32 != nil {
+		l = (*wrapperspb1.UInt32Value)(m.BoxedUint32).SizeVT()
+		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.BoxedBool != nil {
+		l = (*wrapperspb1.BoolValue)(m.BoxedBool).SizeVT()
+		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.BoxedString != nil {
+		l = (*wrapperspb1.StringValue)(m.BoxedString).SizeVT()
+		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.BoxedBytes != nil {
+		l = (*wrapperspb1.BytesValue)(m.BoxedBytes).SizeVT()
+		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if len(m.Distant) > 0 {
+		for _, e := range m.Distant {
+			l = e.SizeVT()
+			n += 4 + l + protohelpers.SizeOfVarint(uint64(l))
+		}
+	}
+	n += len(m.unknownFields)
+	return n
+}
+
+func (m *Wide) SizeVT() (n int) {
+	if m == nil {
+		return 0
+	}
+	var l int
+	_ = l
+	if m.Item != nil {
+		l = m.Item.SizeVT()
+		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.N2 != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.N2))
+	}
+	if m.N3 != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.N3))
+	}
+	if m.N4 != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.N4))
+	}
+	if m.N5 != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.N5))
+	}
+	if m.N6 != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.N6))
+	}
+	if m.N7 != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.N7))
+	}
+	if m.N8 != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.N8))
+	}
+	if m.N9 != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.N9))
+	}
+	if m.N10 != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.N10))
+	}
+	if m.N11 != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.N11))
+	}
+	if m.N12 != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.N12))
+	}
+	if m.N13 != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.N13))
+	}
+	if m.N14 != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.N14))
+	}
+	if m.N15 != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.N15))
+	}
+	if m.N16 != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.N16))
+	}
+	if m.N17 != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.N17))
+	}
+	if m.N18 != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.N18))
+	}
+	if m.N19 != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.N19))
+	}
+	if m.N20 != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.N20))
+	}
+	if m.N21 != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.N21))
+	}
+	if m.N22 != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.N22))
+	}
+	if m.N23 != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.N23))
+	}
+	if m.N24 != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.N24))
+	}
+	if m.N25 != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.N25))
+	}
+	n += len(m.unknownFields)
+	return n
+}
+
+func (m *Strict) SizeVT() (n int) {
+	if m == nil {
+		return 0
+	}
+	var l int
+	_ = l
+	if m.Part != nil {
+		if size, ok := interface{}(m.Part).(interface {
+			SizeVT() int
+		}); ok {
+			l = size.SizeVT()
+		} else {
+			l = proto.Size(m.Part)
+		}
+		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	n += len(m.unknownFields)
+	return n
+}
+
+func (m *Clash) SizeVT() (n int) {
+	if m == nil {
+		return 0
+	}
+	var l int
+	_ = l
+	l = len(m.NewWire)
+	if l > 0 {
+		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	n += len(m.unknownFields)
 	return n
 }
