@@ -4,6 +4,9 @@ BIN := build/bin
 GO ?= go
 # Flags for bench, such as -quick or -workloads trades,sale, and for gameday, such as -duration 2m; see docs/performance.md.
 BENCHFLAGS ?=
+# The workloads of meter, or none for all, and its flags, such as -top 30 or -record; see CONTRIBUTING.md.
+WORKLOADS ?=
+METERFLAGS ?=
 
 .DEFAULT_GOAL := build
 
@@ -55,9 +58,10 @@ check: check-sources testrun ## run what "make test" leaves out: lint, generated
 	build/tools/testrun check
 
 .PHONY: gate
-gate: ## run what continuous integration runs: build, test, check, upgrades, 1,000 simulated seeds, and short scenarios on three brokers
+gate: ## run what continuous integration runs: build, test, check, the meter, upgrades, 1,000 simulated seeds, and short scenarios on three brokers
 	CI=true $(MAKE) build
 	CI=true $(MAKE) check-sources testrun
+	$(MAKE) meter WORKLOADS= METERFLAGS=-check
 	CI=true build/tools/testrun gate
 
 SLICE ?= all
@@ -82,6 +86,11 @@ SOAK ?= 15m
 .PHONY: soak
 soak: ## inject random faults into a platform on three Apache Kafka brokers for SOAK (15m), and check every invariant; SEED repeats a schedule
 	RKCY_CHAOS=all $(GO) test -C test ./faults -run 'TestChaos$$/^soak$$' -v -count=1 -timeout 0 -soak $(SOAK) $(if $(SEED),-seed $(SEED)) $(CHAOSFLAGS)
+
+.PHONY: meter
+meter: ## count the instructions of a transaction (needs valgrind); WORKLOADS='hot order' selects, METERFLAGS='-top 30' lists functions
+	@$(GO) build -C test -ldflags=-w -o ../build/tools/meter ./cmd/meter
+	@build/tools/meter $(METERFLAGS) $(WORKLOADS)
 
 .PHONY: bench
 bench: ## benchmark deployments on Apache Kafka against handwritten baselines
