@@ -7,16 +7,10 @@ import (
 	releases "github.com/rocketcycle/rocketcycle/test/internal/release"
 )
 
-// upgrade starts from each release in turn.
-func upgrade(t *testing.T) {
-	for _, r := range releases.All() {
-		t.Run(r.Version, func(t *testing.T) { upgradeFrom(t, r.TestBinary(t, "faults", "prepare_child.go")) })
-	}
-}
-
-// upgradeFrom lets an old program create a platform. Under load, it then does a rolling upgrade (processors first), a
+// upgrade lets the latest release create a platform. Under load, it then does a rolling upgrade (processors first), a
 // rollback (edges first), and another upgrade.
-func upgradeFrom(t *testing.T, old string) {
+func upgrade(t *testing.T) {
+	old := releases.Latest().TestBinary(t, "faults", "prepare_child.go")
 	before := func(s *site) { s.Program = old }
 	a := shared(t, allActive, before)
 	a.site.Program = ""

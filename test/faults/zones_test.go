@@ -21,6 +21,7 @@ import (
 // continues in another zone.
 func zones(t *testing.T) {
 	k := ownCluster(t, apachekafka.Config{Brokers: 3, HeapMB: 320, Zones: true})
+	// Later releases add the journals at once. This one only creates the topics and tables, and runs no node.
 	old := releases.All()[0].TestBinary(t, "faults", "prepare_child.go")
 	a := newArena(t, k.Bootstrap(), devpostgres.Test(t).NewDatabase(t), func(s *site) { s.Program = old })
 	a.site.Program = ""
