@@ -22,14 +22,25 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/internal/release"
 )
 
-// buildDepots builds testdata/depot with a release, and after the upgrade steps with today's code.
-func buildDepots(t *testing.T, r release.Release) (released, today string) {
+// buildReleasedDepot builds testdata/depot with a release.
+func buildReleasedDepot(t *testing.T, r release.Release) string {
 	t.Helper()
-	before := workDir(t, r, "depot-before")
-	copyPrograms(t, r, before)
-	after := upgradedPrograms(t, r, "depot-after")
-	requireToday(t, filepath.Join(after, "depot"))
-	return buildDepot(t, before, r.Program(t, "cmd/rkcy")), buildDepot(t, after, childproc.Build(t, "cmd/rkcy"))
+	dir := workDir(t, r, "depot-before")
+	copyPrograms(t, r, dir)
+	if r.Version == "0.1.0" { // only this release can store a schedule without the setting
+		file := filepath.Join(dir, "depot/platform.yaml")
+		writeFile(t, file, strings.Replace(readFile(t, file), "    missed: once\n", "", 1))
+	}
+	return buildDepot(t, dir, r.Program(t, "cmd/rkcy"))
+}
+
+// buildTodaysDepot builds testdata/depot with today's code, after the upgrade steps. It can follow any release, because
+// the latest one's project has the migrations of all earlier ones.
+func buildTodaysDepot(t *testing.T) string {
+	t.Helper()
+	dir := upgradedPrograms(t, release.Latest(), "depot-after")
+	requireToday(t, filepath.Join(dir, "depot"))
+	return buildDepot(t, dir, childproc.Build(t, "cmd/rkcy"))
 }
 
 func buildDepot(t *testing.T, programs, rkcy string) string {
@@ -52,7 +63,7 @@ type depot struct {
 	// program serves, and runs the commands.
 	program          string
 	name, kafka, dsn string
-	// dir has the keys and the backup.
+	// dir has the keys, the backup and the mail.
 	dir    string
 	server *process
 	url    string
@@ -148,10 +159,15 @@ func (d *depot) post(path string, body object, headers ...http.Header) response 
 	if !strings.HasPrefix(path, "/") {
 		path = "/depot.v1.DepotService/" + path
 	}
+	return postJSON(d.t, d.url+path, body, headers...)
+}
+
+func postJSON(t testing.TB, url string, body object, headers ...http.Header) response {
+	t.Helper()
 	text, err := json.Marshal(body)
-	check(d.t, err)
-	request, err := http.NewRequestWithContext(d.t.Context(), http.MethodPost, d.url+path, bytes.NewReader(text))
-	check(d.t, err)
+	check(t, err)
+	request, err := http.NewRequestWithContext(t.Context(), http.MethodPost, url, bytes.NewReader(text))
+	check(t, err)
 	request.Header.Set("Content-Type", "application/json")
 	request.Header.Set("Connect-Timeout-Ms", fmt.Sprint(testkit.Timeout.Milliseconds()))
 	for _, header := range headers {
@@ -160,10 +176,10 @@ func (d *depot) post(path string, body object, headers ...http.Header) response 
 		}
 	}
 	answer, err := http.DefaultClient.Do(request)
-	check(d.t, err)
+	check(t, err)
 	defer answer.Body.Close()
 	text, err = io.ReadAll(answer.Body)
-	check(d.t, err)
+	check(t, err)
 	return response{answer.StatusCode, answer.Header, string(text)}
 }
 
@@ -213,9 +229,25 @@ func (l login) header() http.Header { return http.Header{"Authorization": {"Bear
 
 const password = "seven blue kettles"
 
-// enter calls the route signup or login.
+// enter calls the route signup, confirm or login.
 func (d *depot) enter(route, field, value string) (l login) {
 	d.t.Helper()
 	check(d.t, d.call("/auth/"+route, object{field: value, "password": password}).decode(&l))
 	return l
+}
+
+// signUpByEmail creates an account with an address, and opens the link in its mail if the account needs that.
+func (d *depot) signUpByEmail(address string) login {
+	d.t.Helper()
+	l := d.enter("signup", "email", address)
+	if l.AccessToken != "" { // release 0.1.0 creates the account at once
+		return l
+	}
+	var token string
+	testkit.Until(d.t, "the link has been sent", func() (found bool) {
+		mail, _ := os.ReadFile(filepath.Join(d.dir, address)) // it may not exist yet
+		_, token, found = strings.Cut(string(mail), "#confirm=")
+		return found
+	})
+	return d.enter("confirm", "token", token)
 }

@@ -17,25 +17,25 @@ import (
 // The examples use only some of the documented names. Each of the others must remain too, unless an upgrade step says
 // that it removes it.
 func TestNamesRemain(t *testing.T) {
-	eachRelease(t, func(t *testing.T, r release.Release) {
-		compare := func(t *testing.T, before, after []string) {
-			if len(before) < 10 {
-				t.Fatalf("found only these names in the release: %q", before)
-			}
-			if gone := unannounced(before, after, stepsSince(t, r)); len(gone) > 0 {
-				t.Errorf("names of release %s are gone. Restore them, or add these lines to an upgrade step in testdata/steps:\n"+
-					"Removes: %s", r.Version, strings.Join(gone, "\nRemoves: "))
-			}
+	t.Parallel()
+	r := release.Latest()
+	compare := func(t *testing.T, before, after []string) {
+		if len(before) < 10 {
+			t.Fatalf("found only these names in the release: %q", before)
 		}
-		for kind, names := range map[string]func(testing.TB, string) []string{"go": goNames, "proto": protoNames, "ts": typeScriptNames} {
-			t.Run(kind, func(t *testing.T) { compare(t, names(t, r.Source(t)), names(t, release.Checkout(t))) })
+		if gone := unannounced(before, after, stepsSince(t, r)); len(gone) > 0 {
+			t.Errorf("names of release %s are gone. Restore them, or add these lines to an upgrade step in testdata/steps:\n"+
+				"Removes: %s", r.Version, strings.Join(gone, "\nRemoves: "))
 		}
-		for name, pkg := range map[string]string{"rkcy": "cmd/rkcy", "rpg": "examples/rpg"} {
-			t.Run(name, func(t *testing.T) {
-				compare(t, commandNames(t, r.Program(t, pkg), name), commandNames(t, childproc.Build(t, pkg), name))
-			})
-		}
-	})
+	}
+	for kind, names := range map[string]func(testing.TB, string) []string{"go": goNames, "proto": protoNames, "ts": typeScriptNames} {
+		t.Run(kind, func(t *testing.T) { compare(t, names(t, r.Source(t)), names(t, release.Checkout(t))) })
+	}
+	for name, pkg := range map[string]string{"rkcy": "cmd/rkcy", "rpg": "examples/rpg"} {
+		t.Run(name, func(t *testing.T) {
+			compare(t, commandNames(t, r.Program(t, pkg), name), commandNames(t, childproc.Build(t, pkg), name))
+		})
+	}
 }
 
 // unannounced returns the names in before that are neither in after nor removed by a step.

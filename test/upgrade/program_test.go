@@ -84,30 +84,35 @@ func requireToday(t testing.TB, dir string) {
 	release.Run(t, dir, "go", "mod", "tidy", "-e") // -e, because generated packages may not exist yet
 }
 
-// The release's examples and its new project pass their own tests after the upgrade steps.
+// The latest release's examples and its new project pass their own tests after the upgrade steps.
 func TestPrograms(t *testing.T) {
-	eachRelease(t, func(t *testing.T, r release.Release) {
-		dir, rkcy := upgradedPrograms(t, r, "programs"), childproc.Build(t, "cmd/rkcy")
-		examples, project := filepath.Join(dir, "examples"), filepath.Join(dir, "project")
-		requireToday(t, examples)
-		entries, err := os.ReadDir(filepath.Join(r.Source(t), "examples"))
-		check(t, err)
-		for _, example := range entries {
-			t.Run(example.Name(), func(t *testing.T) {
-				release.Run(t, examples, rkcy, "gen", "--proto", example.Name()+"/proto")
-				goTest(t, examples, "./"+example.Name()+"/...")
-			})
-		}
-		t.Run("project", func(t *testing.T) {
-			requireToday(t, project)
-			release.Run(t, project, rkcy, "gen")
-			goTest(t, project, "./...")
+	t.Parallel()
+	r := release.Latest()
+	dir, rkcy := upgradedPrograms(t, r, "programs"), childproc.Build(t, "cmd/rkcy")
+	examples, project := filepath.Join(dir, "examples"), filepath.Join(dir, "project")
+	requireToday(t, examples)
+	entries, err := os.ReadDir(filepath.Join(r.Source(t), "examples"))
+	check(t, err)
+	for _, example := range entries {
+		t.Run(example.Name(), func(t *testing.T) {
+			release.Run(t, examples, rkcy, "gen", "--proto", example.Name()+"/proto")
+			pattern := "./" + example.Name() + "/..."
+			if example.Name() == "recipes" { // their tests are in the test module, and use internal packages
+				release.Run(t, examples, "go", "build", pattern)
+				return
+			}
+			goTest(t, examples, pattern)
 		})
-		t.Run("page", func(t *testing.T) {
-			childproc.Need(t, "npm")
-			requireToday(t, project)
-			release.Run(t, project, rkcy, "page") // it checks the page's types against today's client
-		})
+	}
+	t.Run("project", func(t *testing.T) {
+		requireToday(t, project)
+		release.Run(t, project, rkcy, "gen")
+		goTest(t, project, "./...")
+	})
+	t.Run("page", func(t *testing.T) {
+		childproc.Need(t, "npm")
+		requireToday(t, project)
+		release.Run(t, project, rkcy, "page") // it checks the page's types against today's client
 	})
 }
 

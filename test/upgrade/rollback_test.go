@@ -1,7 +1,6 @@
 package upgrade
 
 import (
-	"fmt"
 	"strings"
 	"syscall"
 	"testing"
@@ -9,69 +8,40 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
-// newUpgradedDepot returns a depot that a release has created and today's code runs, and two of its users.
-func newUpgradedDepot(t *testing.T, released, today string) (d *depot, ann, bob login) {
-	d = newDepot(t, released)
+// testRollback requires that a release continues on what today's code has written: accounts, rows, an index, and the
+// sagas and timers of end users. Each unfinished payment has a twin that only today's code sees, and both must end alike.
+func testRollback(t *testing.T, released, today string) {
+	d := newDepot(t, released)
 	d.enter("signup", "name", "ann")
 	d.server.stop()
+
 	d.deploy(today)
-	return d, d.enter("login", "name", "ann"), d.enter("signup", "name", "bob")
-}
-
-// testRollback requires that a release continues on what today's code has written, as long as no end user's
-// transaction has waited. One that has leaves a record in a state topic, which outlasts it.
-func testRollback(t *testing.T, released, today string) {
-	d, ann, bob := newUpgradedDepot(t, released, today)
-	f := facts{balances: map[string]int{"ann": 1000}}
-	d.createWallet("ann", ann, 1000)
-	d.createWallet("savings", ann, 0)
-	d.call("Transfer", payment("ann", "savings", 1, 0), d.admin) // Ann's own request might have to wait
-	f.transfer("ann", "savings", 1)
-
-	d.server.stop()
-	d.program = released // the migrations and the configuration stay as they are
-	d.start()
-	if user := d.enter("login", "name", "bob").User; user != bob.User {
-		t.Errorf("Bob was %v, and is %v", bob.User, user)
-	}
-	d.call("Transfer", payment("ann", "savings", 2, 0), d.enter("login", "name", "ann").header())
-	f.transfer("ann", "savings", 2)
-	check(t, d.auditIndex(f))
-	testkit.Eventually(t, "the audit of the rows", func() error { return d.auditRows(f) })
-	d.verify()
-}
-
-// testRefusedRollback hands a release the sagas and timers of end users, which need a protocol that it lacks. It must
-// neither run them by its own rules nor lose them. Each payment therefore has a twin that only today's code sees, and both
-// must end alike.
-func testRefusedRollback(t *testing.T, released, today string) {
-	d, ann, bob := newUpgradedDepot(t, released, today)
+	ann, bob := d.enter("login", "name", "ann"), d.enter("signup", "name", "bob")
 	beginPayments(d, "stays", ann, bob, 0)
 	finishPayments(d, "stays")
 	beginPayments(d, "returns", ann, bob, 3)
 	d.server.end(syscall.SIGKILL)
 
-	d.program = released
-	old, _ := launch(t, d.runCommand())
-	old.await("the release has refused", func() bool { return strings.Contains(old.log(), "the service is being upgraded") })
-	old.end(syscall.SIGINT)
-
-	d.deploy(today)
+	d.program = released // the migrations and the configuration stay as they are
+	d.start()
+	if user := d.enter("login", "name", "bob").User; user != bob.User {
+		t.Errorf("Bob was %v, and is %v", bob.User, user)
+	}
 	finishPayments(d, "returns")
-	testkit.Eventually(t, "the twins end alike", func() error {
-		rows := d.rows()
-		for part, want := range map[string]int{"": 989, "-saga-own": 1, "-timer-own": 10, "-saga-foreign": 0, "-timer-foreign": 0} {
-			if rows["stays"+part] != want || rows["returns"+part] != want {
-				return fmt.Errorf("the balances are %v", rows)
-			}
-		}
-		return nil
-	})
+
+	f := facts{balances: map[string]int{}}
+	for part, balance := range map[string]int{"": 989, "-saga-own": 1, "-timer-own": 10, "-saga-foreign": 0, "-timer-foreign": 0} {
+		f.balances["stays"+part], f.balances["returns"+part] = balance, balance
+	}
+	d.call("Transfer", payment("stays", "returns", 2, 0), d.enter("login", "name", "ann").header())
+	f.transfer("stays", "returns", 2)
+	testkit.Eventually(t, "the audit of the rows", func() error { return d.auditRows(f) })
+	check(t, d.auditIndex(f))
 	d.verify()
 }
 
-// beginPayments lets Ann start sagas and timers that pay from a new wallet into her own wallets, and into Bob's. Today's
-// code refuses the latter when they run, but release 0.1.0 would not.
+// beginPayments lets Ann start sagas and timers that pay from a new wallet into her own wallets, and into Bob's. The
+// write rule refuses the latter when they run.
 func beginPayments(d *depot, from string, ann, bob login, delaySeconds int) {
 	owners := map[string]login{"own": ann, "foreign": bob}
 	d.createWallet(from, ann, 1000)

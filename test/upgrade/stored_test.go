@@ -13,25 +13,32 @@ import (
 )
 
 func TestStoredData(t *testing.T) {
-	eachRelease(t, func(t *testing.T, r release.Release) {
-		released, today := buildDepots(t, r)
-		for name, test := range map[string]func(t *testing.T, released, today string){
-			"upgrade": testUpgrade, "rollback": testRollback, "refused-rollback": testRefusedRollback,
-		} {
-			t.Run(name, func(t *testing.T) {
+	t.Parallel()
+	today := buildTodaysDepot(t)
+	for _, r := range release.All() {
+		t.Run(r.Version, func(t *testing.T) {
+			t.Parallel()
+			released := buildReleasedDepot(t, r)
+			t.Run("upgrade", func(t *testing.T) {
 				t.Parallel()
-				test(t, released, today)
+				testUpgrade(t, r, released, today)
 			})
-		}
-	})
+			if r == release.Latest() {
+				t.Run("rollback", func(t *testing.T) {
+					t.Parallel()
+					testRollback(t, released, today)
+				})
+			}
+		})
+	}
 }
 
 // testUpgrade lets a release store one of everything, and kills it. Today's code must then find all of it in three places.
-func testUpgrade(t *testing.T, released, today string) {
+func testUpgrade(t *testing.T, r release.Release, released, today string) {
 	d := newDepot(t, released)
-	ann, bob, saved := storeBeforeBackup(d)
+	ann, payee, saved := storeBeforeBackup(d, r)
 	d.run("db backup backup --wait 3m")
-	all := storeAfterBackup(d, ann, bob, saved)
+	all := storeAfterBackup(d, ann, payee, saved)
 	d.server.end(syscall.SIGKILL)
 	if d.rows()["logged"] != 0 {
 		t.Fatal("the last changes have reached the database, so the log would not be tested")
@@ -42,7 +49,7 @@ func testUpgrade(t *testing.T, released, today string) {
 	d.run("platform resume safe --reason upgraded")
 	d.run("platform resume --target main --reason upgraded")
 	giveVerdicts(d)
-	d.createWallet("missing", bob, 0)
+	d.createWallet("missing", payee, 0)
 	d.run("dead-letters redrive --all --wait --reason created")
 	all.transfer("ann", "missing", 32)
 	d.audit(all)
@@ -74,16 +81,23 @@ func testUpgrade(t *testing.T, released, today string) {
 	}
 }
 
-// storeBeforeBackup returns two users, and what the depot should hold once its sagas have their verdicts. Each amount is
-// another power of two, so Ann's balance tells which payment was lost or repeated. Bob owns the wallets that she pays into.
-func storeBeforeBackup(d *depot) (ann, bob login, f facts) {
-	ann, bob = d.enter("signup", "name", "ann"), d.enter("signup", "name", "bob")
+// storeBeforeBackup returns Ann, the owner of the wallets that she pays into, and what the depot should hold once its
+// sagas have their verdicts. Each amount is another power of two, so Ann's balance tells which payment was lost or
+// repeated.
+func storeBeforeBackup(d *depot, r release.Release) (ann, payee login, f facts) {
+	ann, bob := d.enter("signup", "name", "ann"), d.enter("signup", "name", "bob")
+	// Unfinished work must end by the rules of the release that has accepted it. Only 0.1.0 lets Ann pay Bob.
+	hasWriteRule := r.Version != "0.1.0"
+	payee = bob
+	if hasWriteRule {
+		payee = ann
+	}
 	f = facts{balances: map[string]int{"ann": 1000, "vault": 0}}
 	f.storeLogins(d, "carol")
 	d.createWallet("ann", ann, 1000)
 	d.call("CreateSafe", object{"id": "vault"}, d.admin)
 	for _, id := range []string{"saved", "approved", "refused", "distant", "deleted"} {
-		d.createWallet(id, bob, 0)
+		d.createWallet(id, payee, 0)
 		f.balances[id] = 0
 	}
 	d.call("DeleteWallet", object{"id": "deleted"}, d.admin)
@@ -95,20 +109,27 @@ func storeBeforeBackup(d *depot) (ann, bob login, f facts) {
 	d.await("txn list --state awaiting", "approved")
 	d.call("Escrow", payment("ann", "refused", 4, 0), ann.header(), async())
 	d.await("txn list --state awaiting", "refused")
+	d.createWallet("foreign", bob, 0)
+	f.balances["foreign"] = 0
+	d.call("Escrow", payment("ann", "foreign", 512, 0), ann.header(), async())
+	if !hasWriteRule {
+		f.transfer("ann", "foreign", 512)
+	}
+	d.await("txn list --state awaiting", "foreign")
 	const year = 365 * 24 * 60 * 60
 	d.call("TransferLater", payment("ann", "distant", 8, year), ann.header())
 	d.call("TransferLater", payment("ann", "missing", 32, 0), ann.header())
 	d.await("dead-letters list", "missing")
-	return ann, bob, f
+	return ann, payee, f
 }
 
 // storeAfterBackup adds work that only the log has, and that is unfinished when it returns.
-func storeAfterBackup(d *depot, ann, bob login, saved facts) facts {
+func storeAfterBackup(d *depot, ann, payee login, saved facts) facts {
 	f := facts{balances: maps.Clone(saved.balances), requests: slices.Clone(saved.requests), logins: slices.Clone(saved.logins)}
 	d.run("platform pause --target main --reason test")
 	f.storeLogins(d, "dave")
 	for _, id := range []string{"logged", "waiter", "timer"} {
-		d.createWallet(id, bob, 0)
+		d.createWallet(id, payee, 0)
 	}
 	d.createWallet("locked", ann, 500)
 	f.balances["locked"] = 500
@@ -127,9 +148,10 @@ func storeAfterBackup(d *depot, ann, bob login, saved facts) facts {
 	return f
 }
 
-// giveVerdicts lets one saga finish, and undoes the other.
+// giveVerdicts lets two sagas go on to their deposits, and undoes the third.
 func giveVerdicts(d *depot) {
 	d.call("CreateVerdict", object{"id": "approved", "approved": true}, d.admin)
+	d.call("CreateVerdict", object{"id": "foreign", "approved": true}, d.admin)
 	d.call("CreateVerdict", object{"id": "refused"}, d.admin)
 }
 
@@ -144,7 +166,7 @@ func (f *facts) storeRequest(d *depot, ann login, to string, amount int) {
 // storeLogins creates an account with an address. It is logged in on a page, and has logged out elsewhere.
 func (f *facts) storeLogins(d *depot, name string) {
 	l := storedLogin{email: name + "@example.com"}
-	l.ended = d.enter("signup", "email", l.email)
+	l.ended = d.signUpByEmail(l.email)
 	d.call("/auth/logout", object{"refresh_token": l.ended.RefreshToken})
 	page := d.call("/auth/login", object{"email": l.email, "password": password, "cookies": true})
 	var cookies []string

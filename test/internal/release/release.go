@@ -23,14 +23,15 @@ type Release struct {
 	Commit string
 }
 
-// All returns the releases that the tests upgrade from, oldest first. This is the only list of them.
+// All returns the releases, oldest first. This is the only list of them. Stored data must open from each.
 func All() []Release {
 	return []Release{
 		{"0.1.0", "2e30bd6eb"},
+		{"0.2.0", "c8c82032c"},
 	}
 }
 
-// Latest returns the newest release.
+// Latest returns the newest release. Programs, rolling upgrades and rollbacks are tested only from this one.
 func Latest() Release {
 	all := All()
 	return all[len(all)-1]

@@ -8,5 +8,6 @@ storage:
 schedules:
   - name: new-year
     cron: "0 0 1 1 *"
+    missed: once
     method: depot.v1.DepotService/CancelTransfer
     request: {from: ann, to: nobody}
