@@ -112,7 +112,7 @@ func checkReply(reply txnstate.Reply, want errcode.Code) error {
 		return err
 	}
 	switch failure := response.GetError(); {
-	case errcode.Code(failure.GetCode()) == want:
+	case failure.GetCode() == want:
 		return nil
 	case failure == nil:
 		return fmt.Errorf("a transaction has committed, but should fail with %v", want)
