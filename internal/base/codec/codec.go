@@ -1,36 +1,42 @@
-// Package codec encodes, decodes and copies protobuf messages. It has faster ways for a message with the methods that
-// vtprotobuf generates, and uses the protobuf runtime otherwise.
-//
-// The generated encoders check no UTF-8, and write maps in random order. So this package scans their bytes in one pass,
-// and leaves everything that is not plainly regular to the runtime. Decoders are not generated: one decoder follows a
-// table for each type, which takes fewer allocations and no code.
+// Package codec encodes, decodes and copies protobuf messages. It uses their generated methods, which package wire
+// describes. Messages without those, and whatever they give up on, go to the protobuf runtime.
 //
 // Results and errors are the runtime's, with two exceptions: generated methods drop the unknown fields of well-known
 // types, and -0 in a float field without presence is always encoded as 0.
 //
-// The package must not depend on any other part of the platform except internal/base.
+// The package must not depend on any other part of the platform except internal/base and package wire.
 package codec
 
 import (
-	"slices"
+	"fmt"
+	"unsafe"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 )
 
-// Generated is a message with the methods of vtprotobuf.
-type Generated interface {
-	proto.Message
-	SizeVT() int
-	MarshalToSizedBufferVT([]byte) (int, error)
+// interfaceValue is the representation of an interface value. typ identifies its dynamic type, and pointer is the value
+// if that is a pointer.
+type interfaceValue struct{ typ, pointer unsafe.Pointer }
+
+// valueOf takes a tenth of the time that package reflect would.
+func valueOf(m proto.Message) interfaceValue { return *(*interfaceValue)(unsafe.Pointer(&m)) }
+
+// generated returns m if it has the generated methods, and is not a nil pointer.
+func generated(m proto.Message) (wire.Message, bool) {
+	g, ok := m.(wire.Message)
+	return g, ok && valueOf(m).pointer != nil
 }
 
-// Size returns the length of the encoding of m. It may count too much for -0, and for a oneof that holds a nil message.
+// Size returns the length of the encoding of m. It counts too much for -0.
 func Size(m proto.Message) int {
-	if g, ok := m.(Generated); ok {
-		return g.SizeVT()
+	if g, ok := m.(wire.Message); ok {
+		if size := g.SizeWire(0); size < wire.Unsized {
+			return size
+		}
 	}
 	return proto.Size(m)
 }
@@ -44,17 +50,46 @@ func Marshal(m proto.Message) ([]byte, error) {
 	return raw, err
 }
 
-// Append appends the deterministic encoding of m, which may be nil, to b. It fails if a string is not valid UTF-8.
+// Append appends the deterministic encoding of m, which may be nil, to b. It fails if a string is not valid UTF-8. Like
+// the following functions, it may overwrite all of b's spare capacity.
 func Append(b []byte, m proto.Message) ([]byte, error) {
-	out, _, err := AppendReport(b, m)
+	if g, ok := m.(wire.Message); ok {
+		if out, ok := wire.Append(b, g, 0); ok {
+			return out, nil
+		}
+	}
+	out, _, err := appendUnusual(b, m)
 	return out, err
 }
 
 // AppendReport is like Append, and also reports what the encoding contains.
 func AppendReport(b []byte, m proto.Message) ([]byte, Report, error) {
-	if out, r, ok := appendQuickly(b, m); ok {
-		return out, r, nil
+	if g, ok := m.(wire.Message); ok {
+		if out, ok := wire.AppendPlain(b, g); ok {
+			return out, Report{}, nil
+		}
+		if out, ok := wire.Append(b, g, 0); ok {
+			return out, ScanAs(m, out[len(b):]), nil
+		}
 	}
+	return appendUnusual(b, m)
+}
+
+// AppendTrusted is like Append for a message whose strings are known to be valid, so that it cannot fail.
+func AppendTrusted(b []byte, m wire.Message) []byte {
+	out, ok := wire.Append(b, m, wire.Trusted)
+	if ok {
+		return out
+	}
+	out, _, err := appendUnusual(b, m)
+	if err != nil {
+		panic(fmt.Sprintf("codec: a trusted %T cannot be encoded: %v", m, err))
+	}
+	return out
+}
+
+// appendUnusual is AppendReport without the generated methods.
+func appendUnusual(b []byte, m proto.Message) ([]byte, Report, error) {
 	out, err := appendSlowly(b, m)
 	if err != nil || m == nil {
 		return out, Report{}, err
@@ -62,7 +97,7 @@ func AppendReport(b []byte, m proto.Message) ([]byte, Report, error) {
 	if r := ScanAs(m, out[len(b):]); r.flags&signedZero == 0 {
 		return out, r, nil
 	}
-	// The generated methods omit such a field, and a value must not depend on which encoder its neighbors call for.
+	// Go considers -0 equal to 0, so the two must not differ in what is stored, hashed or compared.
 	m = proto.Clone(m)
 	protowalk.EachMessage(m.ProtoReflect(), clearZeros)
 	if out, err = appendSlowly(b, m); err != nil {
@@ -82,30 +117,6 @@ func clearZeros(m protoreflect.Message) bool {
 	return true
 }
 
-// appendQuickly uses the generated methods. It returns false if m has none, or if the runtime might write other bytes.
-func appendQuickly(b []byte, m proto.Message) ([]byte, Report, bool) {
-	g, ok := m.(Generated)
-	if !ok {
-		return nil, Report{}, false
-	}
-	size := g.SizeVT()
-	out := slices.Grow(b, size)[:len(b)+size]
-	if n, err := g.MarshalToSizedBufferVT(out[len(b):]); err != nil || n != size {
-		return nil, Report{}, false
-	}
-	r := ScanAs(m, out[len(b):])
-	return out, r, r.flags&(irregular|unordered) == 0
-}
-
-// AppendTrusted is a faster Append for a message whose strings are known to be valid, and whose oneofs are empty.
-// It writes the entries of maps in random order.
-func AppendTrusted(b []byte, m Generated) []byte {
-	size := m.SizeVT()
-	b = slices.Grow(b, size)[:len(b)+size]
-	_, _ = m.MarshalToSizedBufferVT(b) // fills the end of b; only required fields can make it fail
-	return b
-}
-
 func appendSlowly(b []byte, m proto.Message) ([]byte, error) {
 	b, err := proto.MarshalOptions{Deterministic: true}.MarshalAppend(b, m)
 	if err != nil {
@@ -113,37 +124,6 @@ func appendSlowly(b []byte, m proto.Message) ([]byte, error) {
 	}
 	return b, nil
 }
-
-// Unmarshal replaces the contents of m with raw, which the platform itself must have encoded or sanitized. The result
-// does not alias raw.
-func Unmarshal(raw []byte, m proto.Message) error {
-	proto.Reset(m)
-	return UnmarshalNew(raw, m)
-}
-
-// UnmarshalNew is a faster Unmarshal for an empty m.
-func UnmarshalNew(raw []byte, m proto.Message) error { return decoding{trusted: true}.merge(raw, m) }
-
-// UnmarshalStored is like UnmarshalNew. If allKnown is true, a Scan of raw would find no unknown field.
-func UnmarshalStored(raw []byte, m proto.Message) (allKnown bool, _ error) {
-	return decoding{trusted: true}.decode(raw, m)
-}
-
-// UnmarshalUntrusted is like Unmarshal for bytes from any source. It refuses malformed bytes, invalid UTF-8 and
-// excessive nesting, and keeps unknown fields.
-func UnmarshalUntrusted(raw []byte, m proto.Message) error {
-	proto.Reset(m)
-	return MergeUntrusted(raw, m)
-}
-
-// UnmarshalKnown is like UnmarshalUntrusted, but discards unknown fields at any depth.
-func UnmarshalKnown(raw []byte, m proto.Message) error {
-	proto.Reset(m)
-	return decoding{discardUnknown: true}.merge(raw, m)
-}
-
-// MergeUntrusted is like UnmarshalUntrusted, but merges raw into m. It may overwrite the memory of m's bytes fields.
-func MergeUntrusted(raw []byte, m proto.Message) error { return decoding{}.merge(raw, m) }
 
 // Sanitize checks untrusted bytes as UnmarshalUntrusted does, and returns what AppendReport would return for their
 // value without its unknown fields. The result is thus the same for every encoding of a value, except within an Any;
@@ -159,18 +139,23 @@ func Sanitize(mt protoreflect.MessageType, raw []byte) ([]byte, Report, error) {
 	return AppendReport(nil, m)
 }
 
-// Clone returns a deep copy of m, which may be nil.
+// Clone returns a deep copy of m, which may be nil. The copy shares its strings with m.
 func Clone[T proto.Message](m T) T {
-	if g, ok := any(m).(interface{ CloneMessageVT() proto.Message }); ok {
-		return g.CloneMessageVT().(T)
+	if g, ok := proto.Message(m).(wire.Message); ok {
+		if valueOf(m).pointer == nil {
+			return m
+		}
+		if c, ok := wire.Clone(g).(T); ok {
+			return c
+		}
 	}
 	c, _ := proto.Clone(m).(T) // fails only for a nil interface
 	return c
 }
 
-// Equal is like proto.Equal.
+// Equal is like proto.Equal. It is faster if the result is true.
 func Equal(a, b proto.Message) bool {
-	if g, ok := a.(interface{ EqualMessageVT(proto.Message) bool }); ok && g.EqualMessageVT(b) {
+	if g, ok := a.(wire.Message); ok && g.EqualWire(b) {
 		return true
 	}
 	return proto.Equal(a, b) // unlike the generated method, it considers NaN equal to itself

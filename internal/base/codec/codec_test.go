@@ -210,10 +210,7 @@ func TestDeepNestingIsRefused(t *testing.T) {
 	for range protowire.DefaultRecursionLimit {
 		m = &sample{Child: m}
 	}
-	raw, err := m.MarshalVT()
-	if err != nil {
-		t.Fatal(err)
-	}
+	raw := deterministic(t, m)
 	if _, _, err := codec.Sanitize(sampleType, raw); err == nil || codec.UnmarshalUntrusted(raw, &sample{}) == nil {
 		t.Error("a message beyond the runtime's limit was accepted")
 	}

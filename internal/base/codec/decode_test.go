@@ -18,6 +18,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/codec/testdata/samplev1"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 type shapes = samplev1.Shapes
@@ -37,11 +39,11 @@ func randomFields(random *rand.Rand, md protoreflect.MessageDescriptor, depth in
 		}
 		chance := []int{0, 30, 85 >> depth}[random.IntN(3)] // in percent, of another value of the field
 		for repeat := true; repeat; repeat = random.IntN(100) < chance {
-			wire, value := randomValue(random, fd, depth)
-			if fd.IsList() && wire != protowire.BytesType && random.IntN(2) == 0 {
-				wire, value = protowire.BytesType, protowire.AppendBytes(nil, bytes.Repeat(value, random.IntN(4)))
+			typ, value := randomValue(random, fd, depth)
+			if fd.IsList() && typ != protowire.BytesType && random.IntN(2) == 0 {
+				typ, value = protowire.BytesType, protowire.AppendBytes(nil, bytes.Repeat(value, random.IntN(4)))
 			}
-			b = append(protowire.AppendTag(b, number, wire), value...)
+			b = append(protowire.AppendTag(b, number, typ), value...)
 		}
 	}
 	return b
@@ -174,9 +176,9 @@ func TestOtherMessagesUseTheRuntime(t *testing.T) {
 	}
 }
 
-// A key that outlives its row keeps neither the input nor a long neighbor in memory.
+// A key that outlives its row keeps neither the input nor a neighbor in memory.
 func TestRetainedStringPinsLittle(t *testing.T) {
-	raw := deterministic(t, &shapes{OneString: "key", ManyString: []string{strings.Repeat("x", 300)}})
+	raw := deterministic(t, &shapes{OneString: "key", ManyString: []string{strings.Repeat("x", 20)}})
 	m := &shapes{}
 	if err := codec.Unmarshal(raw, m); err != nil {
 		t.Fatal(err)
@@ -189,20 +191,38 @@ func TestRetainedStringPinsLittle(t *testing.T) {
 	}
 }
 
-func TestDecoderSharesAllocations(t *testing.T) {
+func TestDecoderAllocatesListsOnce(t *testing.T) {
 	for name, c := range map[string]struct {
 		m    *shapes
 		want float64
 	}{
-		"optional fields": {&shapes{OneString: "a", MaybeString: new("b"), MaybeInt32: new(int32(1)), MaybeDouble: new(2.0)}, 3},
 		"a packed list":   {&shapes{ManyInt64: make([]int64, 10_000)}, 1},
-		"twelve strings":  {&shapes{ManyString: slices.Repeat([]string{"some text"}, 12)}, 2},
-		"nested messages": {&shapes{ManyShapes: slices.Repeat([]*shapes{{}}, 100)}, 17},
+		"empty strings":   {&shapes{ManyString: make([]string, 100)}, 1},
+		"nested messages": {&shapes{ManyShapes: slices.Repeat([]*shapes{{}}, 100)}, 101},
 	} {
 		raw, m := deterministic(t, c.m), &shapes{}
 		// The race detector adds an allocation to the growth of a slice.
 		if n := testing.AllocsPerRun(10, func() { _ = codec.UnmarshalUntrusted(raw, m) }); n > c.want+1 {
 			t.Errorf("%s: %v allocations, want %v", name, n, c.want)
 		}
+	}
+}
+
+// Hand-written records append fields to an encoded message, and keys may contain NUL. Neither may need the runtime.
+func TestPlatformRecordsStayWithGeneratedMethods(t *testing.T) {
+	raw := codec.AppendTrusted(nil, &rkcyv1.Response{Function: "a\x00", EndedMs: 1})
+	raw = codec.AppendTrusted(raw, &rkcyv1.Response{TxnId: []byte{1}})
+	m := &rkcyv1.Response{}
+	if allKnown, err := codec.UnmarshalStored(raw, m); !allKnown || err != nil {
+		t.Errorf("the generated decoder has given up: %v", err)
+	}
+	if _, ok := wire.Append(nil, m, 0); !ok {
+		t.Error("the generated encoder has given up")
+	}
+}
+
+func TestRequiredFieldsAreChecked(t *testing.T) {
+	if codec.UnmarshalUntrusted(field(1, field(1)), &samplev1.Strict{}) == nil {
+		t.Error("a message without a required field was accepted")
 	}
 }

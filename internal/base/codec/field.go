@@ -6,6 +6,8 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 )
 
 // Writer appends fields to an encoded message. It serves where building the message first would copy its contents.
@@ -56,7 +58,7 @@ func (w *Writer) Message(field protowire.Number, m proto.Message) {
 }
 
 // Trusted is like Message for a message that AppendTrusted accepts.
-func (w *Writer) Trusted(field protowire.Number, m Generated) {
+func (w *Writer) Trusted(field protowire.Number, m wire.Message) {
 	start := w.Begin(field)
 	w.Bytes = AppendTrusted(w.Bytes, m)
 	w.End(start)
@@ -81,8 +83,8 @@ func (w *Writer) End(start int) {
 	binary.PutUvarint(w.Bytes[start-1:], size)
 }
 
-func (w *Writer) tag(field protowire.Number, wire protowire.Type) []byte {
-	return binary.AppendUvarint(w.Bytes, protowire.EncodeTag(field, wire))
+func (w *Writer) tag(field protowire.Number, typ protowire.Type) []byte {
+	return binary.AppendUvarint(w.Bytes, protowire.EncodeTag(field, typ))
 }
 
 // Reader iterates over the fields of an encoded message, without copying them.
@@ -108,27 +110,27 @@ func (r *Reader) Next() bool {
 	// In most fields, the tag is one byte, and so is the length or the number. Field number 0 is invalid.
 	if b := r.Rest; len(b) >= 2 && b[0]|b[1] < 0x80 && b[0]>>3 != 0 {
 		r.Field = protowire.Number(b[0] >> 3)
-		switch wire, end := protowire.Type(b[0]&7), 2+int(b[1]); {
-		case wire == protowire.VarintType:
+		switch typ, end := protowire.Type(b[0]&7), 2+int(b[1]); {
+		case typ == protowire.VarintType:
 			r.Data, r.Number, r.Rest = nil, uint64(b[1]), b[2:]
 			return true
-		case wire == protowire.BytesType && end <= len(b):
+		case typ == protowire.BytesType && end <= len(b):
 			r.Data, r.Number, r.Rest = b[2:end:end], 0, b[end:]
 			return true
 		}
 	}
-	field, wire, n := protowire.ConsumeTag(r.Rest)
+	field, typ, n := protowire.ConsumeTag(r.Rest)
 	r.Field, r.Data, r.Number = field, nil, 0
 	if n > 0 {
 		r.Rest = r.Rest[n:]
-		switch wire {
+		switch typ {
 		case protowire.BytesType:
 			r.Data, n = protowire.ConsumeBytes(r.Rest)
 			r.Data = slices.Clip(r.Data) // an append must not overwrite the next field
 		case protowire.VarintType:
 			r.Number, n = protowire.ConsumeVarint(r.Rest)
 		default:
-			n = protowire.ConsumeFieldValue(field, wire, r.Rest)
+			n = protowire.ConsumeFieldValue(field, typ, r.Rest)
 		}
 	}
 	if n < 0 {

@@ -171,6 +171,32 @@ func FuzzGeneratedMethods(f *testing.F) {
 	})
 }
 
+func TestEqualMatchesRuntime(t *testing.T) {
+	random := rand.New(rand.NewPCG(5, 6))
+	for _, typ := range generatedTypes {
+		md, answers := typ.ProtoReflect().Descriptor(), map[bool]int{}
+		for range 1500 {
+			raw := randomFields(random, md, 2)
+			a := typ.NewWire(nil, raw, false)
+			if len(raw) > 0 && random.IntN(2) == 0 {
+				raw[random.IntN(len(raw))] ^= 1
+			}
+			b := typ.NewWire(nil, append(raw, randomFields(random, md, 8)...), false)
+			if a == nil || b == nil {
+				continue
+			}
+			want := proto.Equal(a, b)
+			answers[want]++
+			if a.(wire.Message).EqualWire(b) != want || b.(wire.Message).EqualWire(a) != want {
+				t.Fatalf("%v and %v: want %t", a, b, want)
+			}
+		}
+		if answers[true] < 50 || answers[false] < 50 {
+			t.Errorf("%T: the inputs do not cover both answers: %v", typ, answers)
+		}
+	}
+}
+
 func fullFlat() *flat {
 	return &flat{
 		Items: []*item{{Name: "grüße", Count: -wire.MaxJSNumber, Limit: new(uint64(wire.MaxJSNumber)), Marks: []int64{-1}}, {}},

@@ -15,6 +15,8 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 )
 
 // Apart from Any, these are the types of which some values have no JSON form.
@@ -32,7 +34,7 @@ const maxJSONAnys = 100
 var maskPath = regexp.MustCompile(`^_?[a-z](_?[a-z]|\d|\._?[a-z])*$`)
 
 // MaxJSNumber is the magnitude up to which JavaScript's numbers can hold every integer.
-const MaxJSNumber = 1 << 53
+const MaxJSNumber = wire.MaxJSNumber
 
 // ErrJSNumber is the error for a value beyond MaxJSNumber.
 var ErrJSNumber = errors.New("an integer with jstype = JS_NUMBER must be between -2^53 and 2^53, or clients would round it")

@@ -2,14 +2,14 @@ package codec
 
 import (
 	"bytes"
-	"encoding/binary"
 	"fmt"
 	"unicode/utf8"
-	"unsafe"
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 )
 
 // Report describes an encoded message, including the messages nested in it. The value of an Any counts as bytes.
@@ -117,7 +117,7 @@ func (r *Report) message(t *table, b []byte, depth int) {
 		i += len(value)
 		switch f.kind {
 		case kindString:
-			if !isPlain(value) {
+			if !wire.IsASCII(wire.View(value)) {
 				r.text(f, value)
 			}
 		case kindMessage:
@@ -145,12 +145,12 @@ func (r *Report) tag(t *table, b []byte) (*field, int) {
 		return f, n
 	}
 	r.flags |= irregular
-	number, wire := protowire.DecodeTag(tag)
+	number, typ := protowire.DecodeTag(tag)
 	// A list of numbers may be packed or not, whatever its declaration says.
-	if f == nil || f.element == nil || wire != protowire.BytesType && wire != f.element.kind.wire() {
+	if f == nil || f.element == nil || typ != protowire.BytesType && typ != f.element.kind.wire() {
 		r.flags |= hasUnknown
 	}
-	size := protowire.ConsumeFieldValue(number, wire, b[n:])
+	size := protowire.ConsumeFieldValue(number, typ, b[n:])
 	if size < 0 {
 		return nil, size
 	}
@@ -200,28 +200,7 @@ func (r *Report) packed(element *field, b []byte) {
 }
 
 // IsPlainText reports whether s is ASCII without NUL, as most strings are. It is much faster than a check for UTF-8.
-func IsPlainText(s string) bool { return isPlain(unsafe.Slice(unsafe.StringData(s), len(s))) }
-
-func isPlain(s []byte) bool {
-	// In each such byte, the high bit is clear both before and after subtracting 1.
-	var seen uint64
-	switch n := len(s); {
-	case n >= 8:
-		for i := 0; i < n; i += 8 {
-			// The last word overlaps the one before it, so no loop over the remaining bytes is needed.
-			word := binary.LittleEndian.Uint64(s[min(i, n-8):])
-			seen |= word | (word - 0x0101010101010101)
-		}
-	case n >= 4:
-		word := uint64(binary.LittleEndian.Uint32(s))<<32 | uint64(binary.LittleEndian.Uint32(s[n-4:]))
-		seen = word | (word - 0x0101010101010101)
-	default:
-		for _, c := range s {
-			seen |= uint64(c | (c - 1))
-		}
-	}
-	return seen&0x8080808080808080 == 0
-}
+func IsPlainText(s string) bool { return wire.IsASCII(s) }
 
 // text checks a string that is not plain.
 func (r *Report) text(f *field, s []byte) {

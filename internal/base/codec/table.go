@@ -11,6 +11,8 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 )
 
 // table describes a message type to the scanner. It is immutable.
@@ -97,11 +99,11 @@ type typedTable struct {
 	// typ is that of an interfaceValue.
 	typ   unsafe.Pointer
 	table *table
-	// layout is nil if only the runtime can access the type's fields.
-	layout *layout
+	// scalars serves Get.
+	scalars []scalar
 }
 
-// typeOf returns the description of the type of m, or nil unless m is Generated.
+// typeOf returns the description of the type of m, or nil if it has no generated methods.
 func typeOf(m proto.Message) *typedTable {
 	typ := valueOf(m).typ
 	// Fibonacci hashing. The low bits of an address say little, because types are aligned.
@@ -109,13 +111,10 @@ func typeOf(m proto.Message) *typedTable {
 	if t := cached.Load(); t != nil && t.typ == typ {
 		return t
 	}
-	if _, ok := m.(Generated); !ok { // all dynamic messages have the same Go type
+	if _, ok := m.(wire.Message); !ok { // all dynamic messages have the same Go type
 		return nil
 	}
-	t := &typedTable{typ: typ, table: tableOf(m.ProtoReflect().Descriptor())}
-	if l := layoutOf(m); !l.foreign {
-		t.layout = l
-	}
+	t := &typedTable{typ: typ, table: tableOf(m.ProtoReflect().Descriptor()), scalars: scalarsOf(m)}
 	cached.Store(t)
 	return t
 }

@@ -258,7 +258,7 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 		k.env.stats.Repeats++
 		rec = codec.Clone(rec) // the state log may still refer to the old one
 		// The address is copied, or it would keep the whole visit in memory; see visitMemory.
-		rec.Waiters = append(rec.Waiters, &rkcyv1.WaitingRetry{TxnId: t.GetId(), ReplyTo: t.GetReplyTo().CloneVT()})
+		rec.Waiters = append(rec.Waiters, &rkcyv1.WaitingRetry{TxnId: t.GetId(), ReplyTo: codec.Clone(t.GetReplyTo())})
 		p.keys.running.Replace(rec)
 	}
 }

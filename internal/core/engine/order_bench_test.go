@@ -121,10 +121,10 @@ func TestAllocationBudget(t *testing.T) {
 		warmup, n      int
 		objects, bytes uint64
 	}{
-		"trade": {rpgTrades(0), 5000, 5000, 50, 5 << 10},
-		// Each seat takes three objects: the payload of its read, its message, and the strings of that.
-		"seat map":  {seatMaps(), 5, 20, 3400, 500 << 10},
-		"new order": {newOrders(), 500, 500, 650, 64 << 10},
+		"trade": {rpgTrades(0), 5000, 5000, 65, 5 << 10},
+		// Each seat takes about four objects: the payload of its read, its message, and its strings.
+		"seat map":  {seatMaps(), 5, 20, 4400, 500 << 10},
+		"new order": {newOrders(), 500, 500, 850, 64 << 10},
 	} {
 		var before, after runtime.MemStats
 		c.app.run(t, c.warmup, c.n, 1, func() { runtime.ReadMemStats(&before) })

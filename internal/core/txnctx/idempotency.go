@@ -110,7 +110,7 @@ func WithKey(ctx context.Context, key string, fingerprint []byte) context.Contex
 	caller := CallerOf(ctx)
 	r := &Request{key: NewKey(caller, key, bytes.Clone(fingerprint)), endUser: caller.EndUser}
 	redrive, _ := ctx.Value(redriveKey{}).(*rkcyv1.RedriveAttempt)
-	r.key.redrive = redrive.CloneVT()
+	r.key.redrive = codec.Clone(redrive)
 	return context.WithValue(ctx, requestKey{}, r)
 }
 

@@ -7,7 +7,7 @@
 //
 // First, collect reads the options into a model and reports every error with its file and line.
 // Then writeGo and writeSQL print the model. cmd/protoc-gen-rkcy wraps this package as a protoc
-// plugin, and internal/tool/protogen runs the plugin without protoc. Package vtproto adds <file>_vtproto.pb.go.
+// plugin, and internal/tool/protogen runs the plugin without protoc. Package wiregen adds <file>.wire.pb.go.
 //
 // For clients in other languages, TypeScript generates our client with its types, and Protos a self-contained set of
 // .proto files for stock generators. Only TypeScript needs Node.js. The package must not depend on the layout of a project.

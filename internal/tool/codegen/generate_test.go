@@ -104,7 +104,7 @@ func TestPluginProgram(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	files, err := compile.Program(program, "paths=source_relative,vtproto=false")(t.Context(), request)
+	files, err := compile.Program(program, "paths=source_relative,wire=false")(t.Context(), request)
 	if err != nil || len(files) != 2 {
 		t.Fatalf("%d files, %v", len(files), err)
 	}

@@ -129,6 +129,9 @@ func TestLeftOversAreFound(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, target := range targets() {
+		if target.dir == wireLibrary { // it has no .proto file that could be deleted
+			continue
+		}
 		dir := filepath.Join(root, filepath.FromSlash(target.dir))
 		found, err := compile.GoOutput.LeftOver(dir, nil)
 		if err != nil {

@@ -14,7 +14,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
-	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/vtproto"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/wiregen"
 )
 
@@ -24,16 +23,17 @@ type target struct {
 	generators []string
 }
 
-// golden is the target of the generator's own tests. Its messages stay plain, without the methods of vtprotobuf.
+// golden is the target of the generator's own tests. Its messages get no generated codec.
 const golden = "internal/tool/codegen/testdata/golden"
 
 // wireLibrary is the target that has no .proto files of its own, and gets code for the well-known types.
 const wireLibrary = "pkg/rkcyimpl/wire"
 
-// isHot reports whether the messages of one of the platform's own files are worth the methods of vtprotobuf.
+// isHot reports whether the messages of one of the platform's own files are worth a generated codec.
 func isHot(file string) bool {
 	return slices.Contains([]string{
-		"rkcy/v1/txn.proto", "rkcy/v1/change.proto", "rkcy/edge/v1/tunnel.proto", "samplev1/sample.proto",
+		"rkcy/v1/txn.proto", "rkcy/v1/change.proto", "rkcy/edge/v1/tunnel.proto", "rkcy/edge/v1/push.proto",
+		"rkcy/edge/v1/read.proto", "samplev1/sample.proto",
 	}, file)
 }
 
@@ -41,10 +41,10 @@ func isHot(file string) bool {
 func targets() []target {
 	known := []target{
 		{wireLibrary, []string{"wire-known"}},
-		{"proto", []string{"go", "go-grpc", "openapiv3", "vtproto", "wire"}},
+		{"proto", []string{"go", "go-grpc", "openapiv3", "wire"}},
 		{"pkg/accounts/internal/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"pkg/membership/testdata", []string{"go", "rkcy"}},
-		{"internal/base/codec/testdata", []string{"go", "vtproto", "wire"}},
+		{"internal/base/codec/testdata", []string{"go", "wire"}},
 		{"examples/exchange/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"examples/presence/proto", []string{"go", "go-grpc"}},
 		{"examples/recipes/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
@@ -141,15 +141,8 @@ func runGenerator(ctx context.Context, root, dir, name string, request *pluginpb
 		if err := buildOwn(ctx, root); err != nil {
 			return nil, err
 		}
-		return compile.Program(program, fmt.Sprintf("%s,against=%s,vtproto=%t",
+		return compile.Program(program, fmt.Sprintf("%s,against=%s,wire=%t",
 			relative, dir, !strings.HasSuffix(filepath.ToSlash(dir), golden)))(ctx, request)
-	case "vtproto":
-		return compile.Function(relative, func(plugin *protogen.Plugin) error {
-			for _, f := range plugin.Files {
-				f.Generate = f.Generate && isHot(f.Desc.Path())
-			}
-			return vtproto.Generate(plugin)
-		})(ctx, request)
 	case "wire":
 		return compile.Function(relative, func(plugin *protogen.Plugin) error {
 			for _, f := range plugin.Files {

@@ -16,7 +16,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
-	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/vtproto"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/wiregen"
 )
 
@@ -58,7 +57,7 @@ func generate(ctx context.Context, dir, protos string, stderr io.Writer) ([]comp
 			return err
 		}
 		wiregen.Generate(plugin)
-		return vtproto.Generate(plugin)
+		return nil
 	})(ctx, request)
 	if err != nil {
 		return nil, err

@@ -230,8 +230,8 @@ func TestGenRejectsInvalidProjects(t *testing.T) {
 	if _, err := os.Stat("proto/gone.rkcy.go"); !errors.Is(err, os.ErrNotExist) {
 		t.Error("a leftover file was not removed")
 	}
-	if code, err := os.ReadFile("proto/a_vtproto.pb.go"); err != nil || !bytes.Contains(code, []byte("func (m *A) MarshalVT(")) {
-		t.Errorf("the methods of vtprotobuf were not generated: %v", err)
+	if code, err := os.ReadFile("proto/a.wire.pb.go"); err != nil || !bytes.Contains(code, []byte("func (m *A) PutWire(")) {
+		t.Errorf("the codec was not generated: %v", err)
 	}
 	// Removing a field without reserving it is rejected, because stored data may still contain it.
 	must(os.WriteFile("proto/a.proto",

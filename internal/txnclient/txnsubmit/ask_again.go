@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -97,7 +98,7 @@ func (c *Client) askAgain(call *Call) {
 	// The original may still be running, and may take locks. If they had the same id, the markers of one would release
 	// the locks of the other. A position request takes none, and keeps its id.
 	if isRead {
-		request.Txn = request.Txn.CloneVT()
+		request.Txn = codec.Clone(request.Txn)
 		request.Txn.Id = id[:]
 	}
 	c.cfg.Queue.Add(context.Background(), &request, copyReceipt{call})

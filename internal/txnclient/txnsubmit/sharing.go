@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -189,7 +190,7 @@ func (c *Client) newRun(g *readGroup, calls []*Call) *Call {
 		run.audience.Invite(call.caller())
 	}
 	id, request := txn.NewID(), *leader.repeats.request
-	request.Txn = request.Txn.CloneVT()
+	request.Txn = codec.Clone(request.Txn)
 	request.CutNumber = c.cutNumber.Load() // a rider may have seen a later cut than the leader
 	t := request.Txn
 	t.Id, t.Live, t.Sharers = id[:], rkcyv1.LiveRun_LIVE_RUN_ONCE, run.audience.Sharers
@@ -248,7 +249,7 @@ func (run *sharedRun) finish(result txn.Result, err error) {
 	memo := &Memo{}
 	for _, call := range served {
 		if err != nil {
-			call.waiter.Finished(call.outcomeOf(run.response.CloneVT())) // a method may modify its error
+			call.waiter.Finished(call.outcomeOf(codec.Clone(run.response))) // a method may modify its error
 			continue
 		}
 		own := result

@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -120,7 +121,7 @@ func (c *Client) Start(ctx context.Context, call *Call, r *Request, w Waiter) er
 		receipt = f
 	}
 	if r.mode.rollBack {
-		call.blocked.txn = f.txn.CloneVT()
+		call.blocked.txn = codec.Clone(&f.txn)
 	}
 	if !r.mode.never {
 		if err := c.enter(call, c.readKeyOf(r, &f.txn)); err != nil {
@@ -236,7 +237,9 @@ func (c *Client) route(f *firstVisit, partitionKey string) (err error) {
 }
 
 // sizeInRecord returns the size of v as the field ProcessRecord.visit.
-func sizeInRecord(v *rkcyv1.Visit) int { return protowire.SizeTag(1) + protowire.SizeBytes(v.SizeVT()) }
+func sizeInRecord(v *rkcyv1.Visit) int {
+	return protowire.SizeTag(1) + protowire.SizeBytes(codec.Size(v))
+}
 
 // writes reports whether a transaction may have an effect.
 func writes(t *rkcyv1.Transaction) bool { return t.GetCall().GetAccess() != rkcyv1.Access_ACCESS_READ }

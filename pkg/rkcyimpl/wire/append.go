@@ -1,7 +1,6 @@
 package wire
 
 import (
-	"bytes"
 	"slices"
 	"sync"
 	"unsafe"
@@ -13,21 +12,25 @@ func AppendPlain(b []byte, m Message) (out []byte, ok bool) { return Append(b, m
 // Append appends the bytes of the runtime's deterministic encoding of m to b. If m is unusual, it returns b and false. It
 // may overwrite all of b's spare capacity, and is fastest if [Slack] bytes of that remain.
 func Append(b []byte, m Message, mode Mode) (out []byte, ok bool) {
-	if n, ok := putInto(b[len(b):cap(b)], m, mode); ok {
-		return b[:len(b)+n], true
+	// This is putInto, which is too large to be inlined.
+	if room := cap(b) - len(b); room > Slack {
+		start := unsafe.Add(unsafe.Pointer(unsafe.SliceData(b)), len(b))
+		if p := m.PutWire(start, endOf(start, room), mode); p != nil {
+			return b[:len(b)+int(uintptr(p)-uintptr(start))], true
+		}
 	}
 	return appendGrowing(b, m, mode)
 }
 
-// putInto writes m at the start of room, and returns its length.
+// putInto writes m at the start of room, which must be longer than Slack, and returns its length.
 func putInto(room []byte, m Message, mode Mode) (n int, ok bool) {
-	if len(room) <= Slack {
-		return 0, false
-	}
 	start := unsafe.Pointer(unsafe.SliceData(room))
-	p := m.PutWire(start, uintptr(start)+uintptr(len(room)-Slack-1), mode)
+	p := m.PutWire(start, endOf(start, len(room)), mode)
 	return int(uintptr(p) - uintptr(start)), p != nil
 }
+
+// endOf returns the argument end of PutWire for a buffer.
+func endOf(start unsafe.Pointer, room int) uintptr { return uintptr(start) + uintptr(room-Slack-1) }
 
 type scratch [32 << 10]byte
 
@@ -59,17 +62,8 @@ func appendGrowing(b []byte, m Message, mode Mode) (out []byte, ok bool) {
 	if !ok {
 		return b, false
 	}
-	return out[:len(b)+n], true
-}
-
-// SameBytes reports whether two messages have the same encoding. It also returns false if one is unusual or large.
-func SameBytes(a, b Message) bool {
-	buffer := scratches.Get().(*scratch)
-	defer scratches.Put(buffer)
-	first, ok := putInto(buffer[:], a, Trusted)
-	if !ok {
-		return false
+	if len(b)+n <= cap(b) { // only the slack was missing, and callers rely on the behavior of append
+		return append(b, out[len(b):len(b)+n]...), true
 	}
-	second, ok := putInto(buffer[first:], b, Trusted)
-	return ok && bytes.Equal(buffer[:first], buffer[first:first+second])
+	return out[:len(b)+n], true
 }

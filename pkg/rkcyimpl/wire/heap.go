@@ -15,13 +15,20 @@ type Heap struct {
 	Size int
 
 	slabs []slab // by Type
-	text  slab
+	// text holds bytes. numbers and strings hold the values of optional fields.
+	text, numbers, strings slab
 }
 
 // slab is the unused part of a chunk. It is handed out from the end, so no pointer ever points past the chunk.
 type slab struct {
 	base unsafe.Pointer
 	left uintptr
+}
+
+// take returns the next size bytes, which must be left.
+func (s *slab) take(size uintptr) unsafe.Pointer {
+	s.left -= size
+	return unsafe.Add(s.base, s.left)
 }
 
 const (
@@ -39,7 +46,7 @@ func (h *Heap) hasChunks() bool { return h != nil && h != separate }
 // Forget drops the current chunks, so that the next values have none of the earlier ones as neighbors.
 func (h *Heap) Forget() {
 	clear(h.slabs)
-	h.text = slab{}
+	h.text, h.numbers, h.strings = slab{}, slab{}, slab{}
 }
 
 // Type identifies the chunks of a Go type. It must always be used with the same one.
@@ -56,17 +63,15 @@ func NewType() Type {
 	return Type(lastType.Add(2) - 1) // the following one is for the lists of pointers to the type
 }
 
-var numberType, stringType = NewType(), NewType()
-
 // New returns a zero T.
 func New[T any](h *Heap, id Type) *T {
-	if p := h.Take(id, unsafe.Sizeof(*new(T))); p != nil {
-		return (*T)(p)
-	}
 	if !h.hasChunks() || id == 0 {
 		return new(T)
 	}
-	return refill[T](h, id, 1)
+	if p := h.Take(id, unsafe.Sizeof(*new(T))); p != nil {
+		return (*T)(p)
+	}
+	return refill[T](h.slabOf(id), 1)
 }
 
 // Take is the part of [New] that the compiler can inline. It returns nil if New is needed.
@@ -78,22 +83,26 @@ func (h *Heap) Take(id Type, size uintptr) unsafe.Pointer {
 	if s.left < size {
 		return nil
 	}
-	s.left -= size
-	return unsafe.Add(s.base, s.left)
+	return s.take(size)
+}
+
+// slabOf returns the slab of a Type, which may be the first that h sees.
+func (h *Heap) slabOf(id Type) *slab {
+	if int(id) >= len(h.slabs) {
+		h.slabs = append(h.slabs, make([]slab, int(lastType.Load())+1-len(h.slabs))...)
+	}
+	return &h.slabs[id]
 }
 
 // refill starts a new chunk, and returns the first of n adjacent values.
-func refill[T any](h *Heap, id Type, n int) *T {
+func refill[T any](s *slab, n int) *T {
 	size := unsafe.Sizeof(*new(T))
 	if size == 0 || uintptr(n)*size > maxShared {
 		return &make([]T, n)[0]
 	}
-	if int(id) >= len(h.slabs) {
-		h.slabs = append(h.slabs, make([]slab, int(lastType.Load())+1-len(h.slabs))...)
-	}
 	chunk := make([]T, chunkBytes/size)
 	unused := len(chunk) - n
-	h.slabs[id] = slab{base: unsafe.Pointer(&chunk[0]), left: uintptr(unused) * size}
+	*s = slab{base: unsafe.Pointer(&chunk[0]), left: uintptr(unused) * size}
 	return &chunk[unused]
 }
 
@@ -104,33 +113,9 @@ func NewList[T any](h *Heap, id Type, n int) []*T {
 	}
 	first := (**T)(h.Take(id+1, uintptr(n)*unsafe.Sizeof((*T)(nil))))
 	if first == nil {
-		first = refill[*T](h, id+1, n)
+		first = refill[*T](h.slabOf(id+1), n)
 	}
 	return unsafe.Slice(first, n)
-}
-
-type number interface {
-	~bool | ~int32 | ~uint32 | ~int64 | ~uint64 | ~float32 | ~float64
-}
-
-// NewNumber returns the value of an optional field. All types of numbers share a chunk.
-func NewNumber[T number](h *Heap, v T) *T {
-	p := (*T)(h.Take(numberType, unsafe.Sizeof(uint64(0))))
-	if p == nil {
-		p = (*T)(unsafe.Pointer(New[uint64](h, numberType)))
-	}
-	*p = v
-	return p
-}
-
-// NewString returns the value of an optional field.
-func NewString(h *Heap, v string) *string {
-	p := (*string)(h.Take(stringType, unsafe.Sizeof(v)))
-	if p == nil {
-		p = New[string](h, stringType)
-	}
-	*p = v
-	return p
 }
 
 // Bytes returns a copy of raw without spare capacity. It is nil only if raw is.
@@ -159,8 +144,7 @@ func (h *Heap) bytes(s string) []byte {
 	if h.text.left < n {
 		h.text = slab{base: unsafe.Pointer(new([chunkBytes]byte)), left: chunkBytes}
 	}
-	h.text.left -= n
-	out := unsafe.Slice((*byte)(unsafe.Add(h.text.base, h.text.left)), n)
+	out := unsafe.Slice((*byte)(h.text.take(n)), n)
 	copy(out, s)
 	return out
 }

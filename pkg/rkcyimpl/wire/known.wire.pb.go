@@ -12,6 +12,7 @@ import (
 	structpb "google.golang.org/protobuf/types/known/structpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	wrapperspb "google.golang.org/protobuf/types/known/wrapperspb"
+	maps "maps"
 	math "math"
 	slices "slices"
 	unsafe "unsafe"
@@ -102,6 +103,15 @@ func CopyAny(m *anypb.Any, h *Heap, o Mode) *anypb.Any {
 	return c
 }
 
+// EqualAny is like [Equal], for a google.protobuf.Any.
+func EqualAny(m *anypb.Any, c *anypb.Any) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.TypeUrl == c.TypeUrl &&
+		string(m.Value) == string(c.Value)
+}
+
 var wireType_Duration = NewType()
 
 // PutDuration is like [Put], for a google.protobuf.Duration.
@@ -182,6 +192,15 @@ func CopyDuration(m *durationpb.Duration, h *Heap, o Mode) *durationpb.Duration 
 	return c
 }
 
+// EqualDuration is like [Equal], for a google.protobuf.Duration.
+func EqualDuration(m *durationpb.Duration, c *durationpb.Duration) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Seconds == c.Seconds &&
+		m.Nanos == c.Nanos
+}
+
 var wireType_Empty = NewType()
 
 // PutEmpty is like [Put], for a google.protobuf.Empty.
@@ -228,6 +247,14 @@ func CopyEmpty(m *emptypb.Empty, h *Heap, o Mode) *emptypb.Empty {
 		h.Count(0)
 	}
 	return c
+}
+
+// EqualEmpty is like [Equal], for a google.protobuf.Empty.
+func EqualEmpty(m *emptypb.Empty, c *emptypb.Empty) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return true
 }
 
 var wireType_FieldMask = NewType()
@@ -309,6 +336,14 @@ func CopyFieldMask(m *fieldmaskpb.FieldMask, h *Heap, o Mode) *fieldmaskpb.Field
 		c.Paths = list
 	}
 	return c
+}
+
+// EqualFieldMask is like [Equal], for a google.protobuf.FieldMask.
+func EqualFieldMask(m *fieldmaskpb.FieldMask, c *fieldmaskpb.FieldMask) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.Equal(m.Paths, c.Paths)
 }
 
 // PutStruct is like [Put], for a google.protobuf.Struct.
@@ -435,6 +470,14 @@ func CopyStruct(m *structpb.Struct, h *Heap, o Mode) *structpb.Struct {
 		}
 	}
 	return c
+}
+
+// EqualStruct is like [Equal], for a google.protobuf.Struct.
+func EqualStruct(m *structpb.Struct, c *structpb.Struct) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return maps.EqualFunc(m.Fields, c.Fields, func(x, y *structpb.Value) bool { return EqualValue(x, y) })
 }
 
 // PutValue is like [Put], for a google.protobuf.Value.
@@ -698,6 +741,44 @@ func CopyValue(m *structpb.Value, h *Heap, o Mode) *structpb.Value {
 	return c
 }
 
+// EqualValue is like [Equal], for a google.protobuf.Value.
+func EqualValue(m *structpb.Value, c *structpb.Value) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	switch x := m.Kind.(type) {
+	case nil:
+		if c.Kind != nil {
+			return false
+		}
+	case *structpb.Value_NullValue:
+		if y, _ := c.Kind.(*structpb.Value_NullValue); x == nil || y == nil || !(x.NullValue == y.NullValue) {
+			return false
+		}
+	case *structpb.Value_NumberValue:
+		if y, _ := c.Kind.(*structpb.Value_NumberValue); x == nil || y == nil || !(x.NumberValue == y.NumberValue) {
+			return false
+		}
+	case *structpb.Value_StringValue:
+		if y, _ := c.Kind.(*structpb.Value_StringValue); x == nil || y == nil || !(x.StringValue == y.StringValue) {
+			return false
+		}
+	case *structpb.Value_BoolValue:
+		if y, _ := c.Kind.(*structpb.Value_BoolValue); x == nil || y == nil || !(x.BoolValue == y.BoolValue) {
+			return false
+		}
+	case *structpb.Value_StructValue:
+		if y, _ := c.Kind.(*structpb.Value_StructValue); x == nil || y == nil || !(EqualStruct(x.StructValue, y.StructValue)) {
+			return false
+		}
+	case *structpb.Value_ListValue:
+		if y, _ := c.Kind.(*structpb.Value_ListValue); x == nil || y == nil || !(EqualListValue(x.ListValue, y.ListValue)) {
+			return false
+		}
+	}
+	return true
+}
+
 // PutListValue is like [Put], for a google.protobuf.ListValue.
 func PutListValue(m *structpb.ListValue, p unsafe.Pointer, end uintptr, o Mode) unsafe.Pointer {
 	o = o.Deeper()
@@ -789,6 +870,14 @@ func CopyListValue(m *structpb.ListValue, h *Heap, o Mode) *structpb.ListValue {
 	return c
 }
 
+// EqualListValue is like [Equal], for a google.protobuf.ListValue.
+func EqualListValue(m *structpb.ListValue, c *structpb.ListValue) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.EqualFunc(m.Values, c.Values, func(x, y *structpb.Value) bool { return EqualValue(x, y) })
+}
+
 var wireType_Timestamp = NewType()
 
 // PutTimestamp is like [Put], for a google.protobuf.Timestamp.
@@ -869,6 +958,15 @@ func CopyTimestamp(m *timestamppb.Timestamp, h *Heap, o Mode) *timestamppb.Times
 	return c
 }
 
+// EqualTimestamp is like [Equal], for a google.protobuf.Timestamp.
+func EqualTimestamp(m *timestamppb.Timestamp, c *timestamppb.Timestamp) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Seconds == c.Seconds &&
+		m.Nanos == c.Nanos
+}
+
 var wireType_DoubleValue = NewType()
 
 // PutDoubleValue is like [Put], for a google.protobuf.DoubleValue.
@@ -935,6 +1033,14 @@ func CopyDoubleValue(m *wrapperspb.DoubleValue, h *Heap, o Mode) *wrapperspb.Dou
 		}
 	}
 	return c
+}
+
+// EqualDoubleValue is like [Equal], for a google.protobuf.DoubleValue.
+func EqualDoubleValue(m *wrapperspb.DoubleValue, c *wrapperspb.DoubleValue) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Value == c.Value
 }
 
 var wireType_FloatValue = NewType()
@@ -1005,6 +1111,14 @@ func CopyFloatValue(m *wrapperspb.FloatValue, h *Heap, o Mode) *wrapperspb.Float
 	return c
 }
 
+// EqualFloatValue is like [Equal], for a google.protobuf.FloatValue.
+func EqualFloatValue(m *wrapperspb.FloatValue, c *wrapperspb.FloatValue) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Value == c.Value
+}
+
 var wireType_Int64Value = NewType()
 
 // PutInt64Value is like [Put], for a google.protobuf.Int64Value.
@@ -1068,6 +1182,14 @@ func CopyInt64Value(m *wrapperspb.Int64Value, h *Heap, o Mode) *wrapperspb.Int64
 		h.Count(11)
 	}
 	return c
+}
+
+// EqualInt64Value is like [Equal], for a google.protobuf.Int64Value.
+func EqualInt64Value(m *wrapperspb.Int64Value, c *wrapperspb.Int64Value) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Value == c.Value
 }
 
 var wireType_UInt64Value = NewType()
@@ -1135,6 +1257,14 @@ func CopyUInt64Value(m *wrapperspb.UInt64Value, h *Heap, o Mode) *wrapperspb.UIn
 	return c
 }
 
+// EqualUInt64Value is like [Equal], for a google.protobuf.UInt64Value.
+func EqualUInt64Value(m *wrapperspb.UInt64Value, c *wrapperspb.UInt64Value) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Value == c.Value
+}
+
 var wireType_Int32Value = NewType()
 
 // PutInt32Value is like [Put], for a google.protobuf.Int32Value.
@@ -1198,6 +1328,14 @@ func CopyInt32Value(m *wrapperspb.Int32Value, h *Heap, o Mode) *wrapperspb.Int32
 		h.Count(11)
 	}
 	return c
+}
+
+// EqualInt32Value is like [Equal], for a google.protobuf.Int32Value.
+func EqualInt32Value(m *wrapperspb.Int32Value, c *wrapperspb.Int32Value) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Value == c.Value
 }
 
 var wireType_UInt32Value = NewType()
@@ -1265,6 +1403,14 @@ func CopyUInt32Value(m *wrapperspb.UInt32Value, h *Heap, o Mode) *wrapperspb.UIn
 	return c
 }
 
+// EqualUInt32Value is like [Equal], for a google.protobuf.UInt32Value.
+func EqualUInt32Value(m *wrapperspb.UInt32Value, c *wrapperspb.UInt32Value) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Value == c.Value
+}
+
 var wireType_BoolValue = NewType()
 
 // PutBoolValue is like [Put], for a google.protobuf.BoolValue.
@@ -1328,6 +1474,14 @@ func CopyBoolValue(m *wrapperspb.BoolValue, h *Heap, o Mode) *wrapperspb.BoolVal
 		h.Count(2)
 	}
 	return c
+}
+
+// EqualBoolValue is like [Equal], for a google.protobuf.BoolValue.
+func EqualBoolValue(m *wrapperspb.BoolValue, c *wrapperspb.BoolValue) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Value == c.Value
 }
 
 var wireType_StringValue = NewType()
@@ -1400,6 +1554,14 @@ func CopyStringValue(m *wrapperspb.StringValue, h *Heap, o Mode) *wrapperspb.Str
 	return c
 }
 
+// EqualStringValue is like [Equal], for a google.protobuf.StringValue.
+func EqualStringValue(m *wrapperspb.StringValue, c *wrapperspb.StringValue) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Value == c.Value
+}
+
 var wireType_BytesValue = NewType()
 
 // PutBytesValue is like [Put], for a google.protobuf.BytesValue.
@@ -1463,4 +1625,12 @@ func CopyBytesValue(m *wrapperspb.BytesValue, h *Heap, o Mode) *wrapperspb.Bytes
 		c.Value = h.CopyBytes(m.Value, o)
 	}
 	return c
+}
+
+// EqualBytesValue is like [Equal], for a google.protobuf.BytesValue.
+func EqualBytesValue(m *wrapperspb.BytesValue, c *wrapperspb.BytesValue) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.Value) == string(c.Value)
 }

@@ -3,6 +3,7 @@ package wire
 import (
 	"encoding/binary"
 	"slices"
+	"strings"
 	"unicode/utf8"
 	"unsafe"
 
@@ -110,10 +111,13 @@ func (h *Heap) ReadText(s string, i int, mode Mode) (text string, next int) {
 	if mode&Trusted == 0 && !IsASCII(text) && !utf8.ValidString(text) {
 		return "", len(s) + 1
 	}
-	if mode&shared == 0 {
-		return View(h.bytes(text)), next
+	switch {
+	case mode&shared != 0:
+		return text, next
+	case h == nil:
+		return strings.Clone(text), next
 	}
-	return text, next
+	return View(h.bytes(text)), next
 }
 
 // ReadBytes reads a bytes field. The result is not nil, and reuses the memory of old if it fits.

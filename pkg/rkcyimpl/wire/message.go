@@ -34,6 +34,10 @@ type Message interface {
 	// If check is set, it adds an upper bound of the encoding's length to h.Size, and returns nil unless the message is
 	// plain. Otherwise the message must have come from NewWire or CopyWire.
 	CopyWire(h *Heap, check bool) proto.Message
+
+	// EqualWire is like proto.Equal, except that it compares floats as Go does, and unknown fields as bytes. It may also
+	// return false for nil elements.
+	EqualWire(other proto.Message) bool
 }
 
 // Mode holds the options of a generated method, and the depth of the current message. The zero value encodes and decodes

@@ -163,6 +163,11 @@ func (m *Change) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Change) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Change)
+	return ok && m.equalWire(c)
+}
+
 func (m *Change) mergeWire(h *wire.Heap, s string, o wire.Mode) *Change {
 	if m == nil {
 		if m = (*Change)(h.Take(wireType_Change, unsafe.Sizeof(*m))); m == nil {
@@ -369,6 +374,26 @@ func (m *Change) copyWire(h *wire.Heap, o wire.Mode) *Change {
 	return c
 }
 
+func (m *Change) equalWire(c *Change) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Key == c.Key &&
+		m.After.equalWire(c.After) &&
+		string(m.TxnId) == string(c.TxnId) &&
+		m.Attempt == c.Attempt &&
+		m.Visit == c.Visit &&
+		m.EffectiveTimeMs == c.EffectiveTimeMs &&
+		m.CutNumber == c.CutNumber &&
+		(m.Before == nil) == (c.Before == nil) && string(m.Before) == string(c.Before) &&
+		slices.EqualFunc(m.Events, c.Events, func(x, y *Event) bool { return x.equalWire(y) }) &&
+		m.Outcomes.equalWire(c.Outcomes) &&
+		m.Pending.equalWire(c.Pending) &&
+		m.Origin == c.Origin &&
+		slices.EqualFunc(m.Calls, c.Calls, func(x, y *CallChange) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Pending = wire.NewType()
 
 func (m *Pending) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -441,6 +466,11 @@ func (m *Pending) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Pending) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Pending)
+	return ok && m.equalWire(c)
 }
 
 func (m *Pending) mergeWire(h *wire.Heap, s string, o wire.Mode) *Pending {
@@ -521,6 +551,17 @@ func (m *Pending) copyWire(h *wire.Heap, o wire.Mode) *Pending {
 	return c
 }
 
+func (m *Pending) equalWire(c *Pending) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.TxnId) == string(c.TxnId) &&
+		m.Next.equalWire(c.Next) &&
+		m.Key == c.Key &&
+		m.Name == c.Name &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_UniqueEntry = wire.NewType()
 
 func (m *UniqueEntry) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -573,6 +614,11 @@ func (m *UniqueEntry) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *UniqueEntry) EqualWire(other proto.Message) bool {
+	c, ok := other.(*UniqueEntry)
+	return ok && m.equalWire(c)
 }
 
 func (m *UniqueEntry) mergeWire(h *wire.Heap, s string, o wire.Mode) *UniqueEntry {
@@ -629,6 +675,15 @@ func (m *UniqueEntry) copyWire(h *wire.Heap, o wire.Mode) *UniqueEntry {
 	return c
 }
 
+func (m *UniqueEntry) equalWire(c *UniqueEntry) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Value == c.Value &&
+		m.Owner == c.Owner &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_IndexPage = wire.NewType()
 
 func (m *IndexPage) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -683,6 +738,11 @@ func (m *IndexPage) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *IndexPage) EqualWire(other proto.Message) bool {
+	c, ok := other.(*IndexPage)
+	return ok && m.equalWire(c)
+}
+
 func (m *IndexPage) mergeWire(h *wire.Heap, s string, o wire.Mode) *IndexPage {
 	if m == nil {
 		if m = (*IndexPage)(h.Take(wireType_IndexPage, unsafe.Sizeof(*m))); m == nil {
@@ -730,6 +790,15 @@ func (m *IndexPage) copyWire(h *wire.Heap, o wire.Mode) *IndexPage {
 		c.Entries = h.CopyBytes(m.Entries, o)
 	}
 	return c
+}
+
+func (m *IndexPage) equalWire(c *IndexPage) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Value == c.Value &&
+		string(m.Entries) == string(c.Entries) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_IndexEntry = wire.NewType()
@@ -786,6 +855,11 @@ func (m *IndexEntry) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *IndexEntry) EqualWire(other proto.Message) bool {
+	c, ok := other.(*IndexEntry)
+	return ok && m.equalWire(c)
+}
+
 func (m *IndexEntry) mergeWire(h *wire.Heap, s string, o wire.Mode) *IndexEntry {
 	if m == nil {
 		if m = (*IndexEntry)(h.Take(wireType_IndexEntry, unsafe.Sizeof(*m))); m == nil {
@@ -833,6 +907,15 @@ func (m *IndexEntry) copyWire(h *wire.Heap, o wire.Mode) *IndexEntry {
 		c.Order = h.CopyBytes(m.Order, o)
 	}
 	return c
+}
+
+func (m *IndexEntry) equalWire(c *IndexEntry) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.Order) == string(c.Order) &&
+		m.Key == c.Key &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Reindex = wire.NewType()
@@ -897,6 +980,11 @@ func (m *Reindex) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Reindex) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Reindex)
+	return ok && m.equalWire(c)
+}
+
 func (m *Reindex) mergeWire(h *wire.Heap, s string, o wire.Mode) *Reindex {
 	if m == nil {
 		if m = (*Reindex)(h.Take(wireType_Reindex, unsafe.Sizeof(*m))); m == nil {
@@ -956,6 +1044,16 @@ func (m *Reindex) copyWire(h *wire.Heap, o wire.Mode) *Reindex {
 		c.Order = h.CopyBytes(m.Order, o)
 	}
 	return c
+}
+
+func (m *Reindex) equalWire(c *Reindex) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Index == c.Index &&
+		m.Value == c.Value &&
+		string(m.Order) == string(c.Order) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_IndexScan = wire.NewType()
@@ -1036,6 +1134,11 @@ func (m *IndexScan) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *IndexScan) EqualWire(other proto.Message) bool {
+	c, ok := other.(*IndexScan)
+	return ok && m.equalWire(c)
 }
 
 func (m *IndexScan) mergeWire(h *wire.Heap, s string, o wire.Mode) *IndexScan {
@@ -1129,6 +1232,18 @@ func (m *IndexScan) copyWire(h *wire.Heap, o wire.Mode) *IndexScan {
 	return c
 }
 
+func (m *IndexScan) equalWire(c *IndexScan) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Limit == c.Limit &&
+		m.Descending == c.Descending &&
+		m.From.equalWire(c.From) &&
+		m.To.equalWire(c.To) &&
+		m.Skip == c.Skip &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_IndexKeys = wire.NewType()
 
 func (m *IndexKeys) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1187,6 +1302,11 @@ func (m *IndexKeys) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *IndexKeys) EqualWire(other proto.Message) bool {
+	c, ok := other.(*IndexKeys)
+	return ok && m.equalWire(c)
 }
 
 func (m *IndexKeys) mergeWire(h *wire.Heap, s string, o wire.Mode) *IndexKeys {
@@ -1266,4 +1386,14 @@ func (m *IndexKeys) copyWire(h *wire.Heap, o wire.Mode) *IndexKeys {
 		c.Orders = list
 	}
 	return c
+}
+
+func (m *IndexKeys) equalWire(c *IndexKeys) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.Equal(m.Keys, c.Keys) &&
+		slices.EqualFunc(m.Orders, c.Orders, func(x, y []byte) bool { return string(x) == string(y) }) &&
+		m.Count == c.Count &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

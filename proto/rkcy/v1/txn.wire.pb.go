@@ -7,6 +7,7 @@ import (
 	wire "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 	proto "google.golang.org/protobuf/proto"
+	maps "maps"
 	slices "slices"
 	unsafe "unsafe"
 )
@@ -86,6 +87,11 @@ func (m *Error) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Error) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Error)
+	return ok && m.equalWire(c)
 }
 
 func (m *Error) mergeWire(h *wire.Heap, s string, o wire.Mode) *Error {
@@ -178,6 +184,16 @@ func (m *Error) copyWire(h *wire.Heap, o wire.Mode) *Error {
 		}
 	}
 	return c
+}
+
+func (m *Error) equalWire(c *Error) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Code == c.Code &&
+		m.Message == c.Message &&
+		maps.Equal(m.Details, c.Details) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 func (m *Step) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -373,6 +389,11 @@ func (m *Step) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Step) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Step)
+	return ok && m.equalWire(c)
 }
 
 func (m *Step) mergeWire(h *wire.Heap, s string, o wire.Mode) *Step {
@@ -619,6 +640,32 @@ func (m *Step) copyWire(h *wire.Heap, o wire.Mode) *Step {
 	return c
 }
 
+func (m *Step) equalWire(c *Step) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Concern == c.Concern &&
+		m.Key == c.Key &&
+		m.Command == c.Command &&
+		string(m.Payload) == string(c.Payload) &&
+		m.Access == c.Access &&
+		m.Function == c.Function &&
+		m.Compensation == c.Compensation &&
+		m.CompensateWithResult == c.CompensateWithResult &&
+		m.Result.equalWire(c.Result) &&
+		m.Precondition.equalWire(c.Precondition) &&
+		m.NewKey == c.NewKey &&
+		m.External == c.External &&
+		m.Owner == c.Owner &&
+		m.Wait.equalWire(c.Wait) &&
+		slices.EqualFunc(m.Calls, c.Calls, func(x, y *Step) bool { return x.equalWire(y) }) &&
+		m.AsCaller == c.AsCaller &&
+		m.OmittedPayloadBytes == c.OmittedPayloadBytes &&
+		m.Trusted == c.Trusted &&
+		m.TrustsScheduled == c.TrustsScheduled &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Wait = wire.NewType()
 
 func (m *Wait) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -669,6 +716,11 @@ func (m *Wait) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Wait) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Wait)
+	return ok && m.equalWire(c)
+}
+
 func (m *Wait) mergeWire(h *wire.Heap, s string, o wire.Mode) *Wait {
 	if m == nil {
 		if m = (*Wait)(h.Take(wireType_Wait, unsafe.Sizeof(*m))); m == nil {
@@ -715,6 +767,15 @@ func (m *Wait) copyWire(h *wire.Heap, o wire.Mode) *Wait {
 		h.Count(22)
 	}
 	return c
+}
+
+func (m *Wait) equalWire(c *Wait) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.DurationMs == c.DurationMs &&
+		m.UntilMs == c.UntilMs &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_StepList = wire.NewType()
@@ -765,6 +826,11 @@ func (m *StepList) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *StepList) EqualWire(other proto.Message) bool {
+	c, ok := other.(*StepList)
+	return ok && m.equalWire(c)
 }
 
 func (m *StepList) mergeWire(h *wire.Heap, s string, o wire.Mode) *StepList {
@@ -824,6 +890,14 @@ func (m *StepList) copyWire(h *wire.Heap, o wire.Mode) *StepList {
 	return c
 }
 
+func (m *StepList) equalWire(c *StepList) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.EqualFunc(m.Steps, c.Steps, func(x, y *Step) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_ResultList = wire.NewType()
 
 func (m *ResultList) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -872,6 +946,11 @@ func (m *ResultList) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *ResultList) EqualWire(other proto.Message) bool {
+	c, ok := other.(*ResultList)
+	return ok && m.equalWire(c)
 }
 
 func (m *ResultList) mergeWire(h *wire.Heap, s string, o wire.Mode) *ResultList {
@@ -929,6 +1008,14 @@ func (m *ResultList) copyWire(h *wire.Heap, o wire.Mode) *ResultList {
 		c.Results = list
 	}
 	return c
+}
+
+func (m *ResultList) equalWire(c *ResultList) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.EqualFunc(m.Results, c.Results, func(x, y *StepResult) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Precondition = wire.NewType()
@@ -1023,6 +1110,11 @@ func (m *Precondition) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Precondition) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Precondition)
+	return ok && m.equalWire(c)
 }
 
 func (m *Precondition) mergeWire(h *wire.Heap, s string, o wire.Mode) *Precondition {
@@ -1121,6 +1213,17 @@ func (m *Precondition) copyWire(h *wire.Heap, o wire.Mode) *Precondition {
 	return c
 }
 
+func (m *Precondition) equalWire(c *Precondition) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.Equal(m.Versions, c.Versions) &&
+		slices.Equal(m.OtherThan, c.OtherThan) &&
+		m.Exists == c.Exists &&
+		m.Absent == c.Absent &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_ReplyTo = wire.NewType()
 
 func (m *ReplyTo) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1177,6 +1280,11 @@ func (m *ReplyTo) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *ReplyTo) EqualWire(other proto.Message) bool {
+	c, ok := other.(*ReplyTo)
+	return ok && m.equalWire(c)
+}
+
 func (m *ReplyTo) mergeWire(h *wire.Heap, s string, o wire.Mode) *ReplyTo {
 	if m == nil {
 		if m = (*ReplyTo)(h.Take(wireType_ReplyTo, unsafe.Sizeof(*m))); m == nil {
@@ -1229,6 +1337,16 @@ func (m *ReplyTo) copyWire(h *wire.Heap, o wire.Mode) *ReplyTo {
 		h.Count(13)
 	}
 	return c
+}
+
+func (m *ReplyTo) equalWire(c *ReplyTo) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Edge == c.Edge &&
+		m.Busy == c.Busy &&
+		m.AsksAgain == c.AsksAgain &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Transaction = wire.NewType()
@@ -1492,6 +1610,11 @@ func (m *Transaction) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Transaction) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Transaction)
+	return ok && m.equalWire(c)
 }
 
 func (m *Transaction) mergeWire(h *wire.Heap, s string, o wire.Mode) *Transaction {
@@ -1830,6 +1953,40 @@ func (m *Transaction) copyWire(h *wire.Heap, o wire.Mode) *Transaction {
 	return c
 }
 
+func (m *Transaction) equalWire(c *Transaction) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.Id) == string(c.Id) &&
+		m.SubmitTimeMs == c.SubmitTimeMs &&
+		m.DeadlineMs == c.DeadlineMs &&
+		m.EffectiveTimeMs == c.EffectiveTimeMs &&
+		m.Mode == c.Mode &&
+		m.ReplyTo.equalWire(c.ReplyTo) &&
+		m.Call.equalWire(c.Call) &&
+		maps.Equal(m.Headers, c.Headers) &&
+		m.Idempotency.equalWire(c.Idempotency) &&
+		m.NotBeforeMs == c.NotBeforeMs &&
+		m.Explain == c.Explain &&
+		m.Wire == c.Wire &&
+		m.Request == c.Request &&
+		m.Caller == c.Caller &&
+		m.Accepted == c.Accepted &&
+		m.Pending == c.Pending &&
+		m.CallerName == c.CallerName &&
+		m.CallerTenant == c.CallerTenant &&
+		m.EndUser == c.EndUser &&
+		m.Scheduled.equalWire(c.Scheduled) &&
+		m.Schema == c.Schema &&
+		slices.EqualFunc(m.KeptRoles, c.KeptRoles, func(x, y *KeptRole) bool { return x.equalWire(y) }) &&
+		m.Live == c.Live &&
+		m.OriginalDueMs == c.OriginalDueMs &&
+		slices.Equal(m.Sharers, c.Sharers) &&
+		m.Guarded == c.Guarded &&
+		string(m.Secret) == string(c.Secret) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_ReadSet = wire.NewType()
 
 func (m *ReadSet) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1950,6 +2107,11 @@ func (m *ReadSet) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *ReadSet) EqualWire(other proto.Message) bool {
+	c, ok := other.(*ReadSet)
+	return ok && m.equalWire(c)
 }
 
 func (m *ReadSet) mergeWire(h *wire.Heap, s string, o wire.Mode) *ReadSet {
@@ -2121,6 +2283,21 @@ func (m *ReadSet) copyWire(h *wire.Heap, o wire.Mode) *ReadSet {
 	return c
 }
 
+func (m *ReadSet) equalWire(c *ReadSet) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.Equal(m.Concerns, c.Concerns) &&
+		slices.Equal(m.Instances, c.Instances) &&
+		slices.Equal(m.Versions, c.Versions) &&
+		m.Caller == c.Caller &&
+		wire.SameOptional(m.Config, c.Config) &&
+		slices.EqualFunc(m.Roles, c.Roles, func(x, y *RoleCheck) bool { return x.equalWire(y) }) &&
+		m.WorkNs == c.WorkNs &&
+		m.Unique == c.Unique &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_RoleCheck = wire.NewType()
 
 func (m *RoleCheck) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -2198,6 +2375,11 @@ func (m *RoleCheck) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *RoleCheck) EqualWire(other proto.Message) bool {
+	c, ok := other.(*RoleCheck)
+	return ok && m.equalWire(c)
 }
 
 func (m *RoleCheck) mergeWire(h *wire.Heap, s string, o wire.Mode) *RoleCheck {
@@ -2295,6 +2477,16 @@ func (m *RoleCheck) copyWire(h *wire.Heap, o wire.Mode) *RoleCheck {
 	return c
 }
 
+func (m *RoleCheck) equalWire(c *RoleCheck) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Tenant == c.Tenant &&
+		m.Role == c.Role &&
+		maps.Equal(m.Sharers, c.Sharers) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_KeptRole = wire.NewType()
 
 func (m *KeptRole) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -2349,6 +2541,11 @@ func (m *KeptRole) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *KeptRole) EqualWire(other proto.Message) bool {
+	c, ok := other.(*KeptRole)
+	return ok && m.equalWire(c)
+}
+
 func (m *KeptRole) mergeWire(h *wire.Heap, s string, o wire.Mode) *KeptRole {
 	if m == nil {
 		if m = (*KeptRole)(h.Take(wireType_KeptRole, unsafe.Sizeof(*m))); m == nil {
@@ -2401,6 +2598,15 @@ func (m *KeptRole) copyWire(h *wire.Heap, o wire.Mode) *KeptRole {
 		}
 	}
 	return c
+}
+
+func (m *KeptRole) equalWire(c *KeptRole) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Key == c.Key &&
+		m.Role == c.Role &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Scheduled = wire.NewType()
@@ -2499,6 +2705,11 @@ func (m *Scheduled) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Scheduled) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Scheduled)
+	return ok && m.equalWire(c)
 }
 
 func (m *Scheduled) mergeWire(h *wire.Heap, s string, o wire.Mode) *Scheduled {
@@ -2620,6 +2831,21 @@ func (m *Scheduled) copyWire(h *wire.Heap, o wire.Mode) *Scheduled {
 	return c
 }
 
+func (m *Scheduled) equalWire(c *Scheduled) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Concern == c.Concern &&
+		m.Key == c.Key &&
+		m.Name == c.Name &&
+		m.Saga == c.Saga &&
+		m.Failure.equalWire(c.Failure) &&
+		m.Cancelled == c.Cancelled &&
+		m.Position == c.Position &&
+		m.EndsWithInstance == c.EndsWithInstance &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_SchedulePayload = wire.NewType()
 
 func (m *SchedulePayload) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -2694,6 +2920,11 @@ func (m *SchedulePayload) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *SchedulePayload) EqualWire(other proto.Message) bool {
+	c, ok := other.(*SchedulePayload)
+	return ok && m.equalWire(c)
 }
 
 func (m *SchedulePayload) mergeWire(h *wire.Heap, s string, o wire.Mode) *SchedulePayload {
@@ -2782,6 +3013,18 @@ func (m *SchedulePayload) copyWire(h *wire.Heap, o wire.Mode) *SchedulePayload {
 	return c
 }
 
+func (m *SchedulePayload) equalWire(c *SchedulePayload) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Name == c.Name &&
+		m.Call.equalWire(c.Call) &&
+		m.Saga == c.Saga &&
+		m.NotBeforeMs == c.NotBeforeMs &&
+		m.Outlives == c.Outlives &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_CallChange = wire.NewType()
 
 func (m *CallChange) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -2836,6 +3079,11 @@ func (m *CallChange) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *CallChange) EqualWire(other proto.Message) bool {
+	c, ok := other.(*CallChange)
+	return ok && m.equalWire(c)
+}
+
 func (m *CallChange) mergeWire(h *wire.Heap, s string, o wire.Mode) *CallChange {
 	if m == nil {
 		if m = (*CallChange)(h.Take(wireType_CallChange, unsafe.Sizeof(*m))); m == nil {
@@ -2883,6 +3131,15 @@ func (m *CallChange) copyWire(h *wire.Heap, o wire.Mode) *CallChange {
 		c.Txn = h.CopyBytes(m.Txn, o)
 	}
 	return c
+}
+
+func (m *CallChange) equalWire(c *CallChange) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Name == c.Name &&
+		string(m.Txn) == string(c.Txn) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Idempotency = wire.NewType()
@@ -2981,6 +3238,11 @@ func (m *Idempotency) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Idempotency) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Idempotency)
+	return ok && m.equalWire(c)
 }
 
 func (m *Idempotency) mergeWire(h *wire.Heap, s string, o wire.Mode) *Idempotency {
@@ -3091,6 +3353,20 @@ func (m *Idempotency) copyWire(h *wire.Heap, o wire.Mode) *Idempotency {
 	return c
 }
 
+func (m *Idempotency) equalWire(c *Idempotency) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Key == c.Key &&
+		string(m.Fingerprint) == string(c.Fingerprint) &&
+		m.Coordinator.equalWire(c.Coordinator) &&
+		string(m.Signature) == string(c.Signature) &&
+		m.Redrive.equalWire(c.Redrive) &&
+		m.RepeatOnly == c.RepeatOnly &&
+		m.Closes == c.Closes &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_RedriveAttempt = wire.NewType()
 
 func (m *RedriveAttempt) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -3141,6 +3417,11 @@ func (m *RedriveAttempt) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *RedriveAttempt) EqualWire(other proto.Message) bool {
+	c, ok := other.(*RedriveAttempt)
+	return ok && m.equalWire(c)
+}
+
 func (m *RedriveAttempt) mergeWire(h *wire.Heap, s string, o wire.Mode) *RedriveAttempt {
 	if m == nil {
 		if m = (*RedriveAttempt)(h.Take(wireType_RedriveAttempt, unsafe.Sizeof(*m))); m == nil {
@@ -3187,6 +3468,15 @@ func (m *RedriveAttempt) copyWire(h *wire.Heap, o wire.Mode) *RedriveAttempt {
 		h.Count(22)
 	}
 	return c
+}
+
+func (m *RedriveAttempt) equalWire(c *RedriveAttempt) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Number == c.Number &&
+		m.SinceMs == c.SinceMs &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_StepResult = wire.NewType()
@@ -3299,6 +3589,11 @@ func (m *StepResult) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *StepResult) EqualWire(other proto.Message) bool {
+	c, ok := other.(*StepResult)
+	return ok && m.equalWire(c)
 }
 
 func (m *StepResult) mergeWire(h *wire.Heap, s string, o wire.Mode) *StepResult {
@@ -3444,6 +3739,22 @@ func (m *StepResult) copyWire(h *wire.Heap, o wire.Mode) *StepResult {
 	return c
 }
 
+func (m *StepResult) equalWire(c *StepResult) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.Value) == string(c.Value) &&
+		m.Version == c.Version &&
+		m.Error.equalWire(c.Error) &&
+		m.Uncertain == c.Uncertain &&
+		m.TimeMs == c.TimeMs &&
+		m.Undone == c.Undone &&
+		m.OwnVersion == c.OwnVersion &&
+		m.Retry.equalWire(c.Retry) &&
+		slices.EqualFunc(m.Cancelled, c.Cancelled, func(x, y *CallChange) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Participant = wire.NewType()
 
 func (m *Participant) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -3496,6 +3807,11 @@ func (m *Participant) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Participant) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Participant)
+	return ok && m.equalWire(c)
+}
+
 func (m *Participant) mergeWire(h *wire.Heap, s string, o wire.Mode) *Participant {
 	if m == nil {
 		if m = (*Participant)(h.Take(wireType_Participant, unsafe.Sizeof(*m))); m == nil {
@@ -3545,6 +3861,15 @@ func (m *Participant) copyWire(h *wire.Heap, o wire.Mode) *Participant {
 		}
 	}
 	return c
+}
+
+func (m *Participant) equalWire(c *Participant) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Topic == c.Topic &&
+		m.Partition == c.Partition &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Visit = wire.NewType()
@@ -3763,6 +4088,11 @@ func (m *Visit) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Visit) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Visit)
+	return ok && m.equalWire(c)
 }
 
 func (m *Visit) mergeWire(h *wire.Heap, s string, o wire.Mode) *Visit {
@@ -4094,6 +4424,33 @@ func (m *Visit) copyWire(h *wire.Heap, o wire.Mode) *Visit {
 	return c
 }
 
+func (m *Visit) equalWire(c *Visit) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Txn.equalWire(c.Txn) &&
+		m.Attempt == c.Attempt &&
+		m.Visit == c.Visit &&
+		slices.EqualFunc(m.Steps, c.Steps, func(x, y *Step) bool { return x.equalWire(y) }) &&
+		slices.EqualFunc(m.Participants, c.Participants, func(x, y *Participant) bool { return x.equalWire(y) }) &&
+		m.CheckIdempotency == c.CheckIdempotency &&
+		m.Saga.equalWire(c.Saga) &&
+		m.Tries == c.Tries &&
+		m.CutNumber == c.CutNumber &&
+		m.Target.equalWire(c.Target) &&
+		slices.EqualFunc(m.Constraints, c.Constraints, func(x, y *Step) bool { return x.equalWire(y) }) &&
+		slices.EqualFunc(m.Upgrades, c.Upgrades, func(x, y *Step) bool { return x.equalWire(y) }) &&
+		m.Reloads == c.Reloads &&
+		m.Mismatches == c.Mismatches &&
+		slices.EqualFunc(m.Hints, c.Hints, func(x, y *Step) bool { return x.equalWire(y) }) &&
+		m.HotHints == c.HotHints &&
+		slices.EqualFunc(m.Turns, c.Turns, func(x, y *Participant) bool { return x.equalWire(y) }) &&
+		m.InPlace == c.InPlace &&
+		m.TimeMs == c.TimeMs &&
+		m.Reads.equalWire(c.Reads) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Saga = wire.NewType()
 
 func (m *Saga) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -4222,6 +4579,11 @@ func (m *Saga) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Saga) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Saga)
+	return ok && m.equalWire(c)
 }
 
 func (m *Saga) mergeWire(h *wire.Heap, s string, o wire.Mode) *Saga {
@@ -4409,6 +4771,25 @@ func (m *Saga) copyWire(h *wire.Heap, o wire.Mode) *Saga {
 	return c
 }
 
+func (m *Saga) equalWire(c *Saga) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.EqualFunc(m.Steps, c.Steps, func(x, y *Step) bool { return x.equalWire(y) }) &&
+		m.Position == c.Position &&
+		m.Version == c.Version &&
+		m.Undo.equalWire(c.Undo) &&
+		m.TimeMs == c.TimeMs &&
+		m.Bytes == c.Bytes &&
+		slices.EqualFunc(m.Commits, c.Commits, func(x, y *SentMarker) bool { return x.equalWire(y) }) &&
+		m.Cause == c.Cause &&
+		m.UndoStep == c.UndoStep &&
+		m.Halted == c.Halted &&
+		m.Resumed == c.Resumed &&
+		m.StartMs == c.StartMs &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_SentMarker = wire.NewType()
 
 func (m *SentMarker) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -4469,6 +4850,11 @@ func (m *SentMarker) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *SentMarker) EqualWire(other proto.Message) bool {
+	c, ok := other.(*SentMarker)
+	return ok && m.equalWire(c)
 }
 
 func (m *SentMarker) mergeWire(h *wire.Heap, s string, o wire.Mode) *SentMarker {
@@ -4535,6 +4921,15 @@ func (m *SentMarker) copyWire(h *wire.Heap, o wire.Mode) *SentMarker {
 	return c
 }
 
+func (m *SentMarker) equalWire(c *SentMarker) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.To.equalWire(c.To) &&
+		m.Marker.equalWire(c.Marker) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Cancel = wire.NewType()
 
 func (m *Cancel) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -4587,6 +4982,11 @@ func (m *Cancel) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Cancel) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Cancel)
+	return ok && m.equalWire(c)
+}
+
 func (m *Cancel) mergeWire(h *wire.Heap, s string, o wire.Mode) *Cancel {
 	if m == nil {
 		if m = (*Cancel)(h.Take(wireType_Cancel, unsafe.Sizeof(*m))); m == nil {
@@ -4631,6 +5031,15 @@ func (m *Cancel) copyWire(h *wire.Heap, o wire.Mode) *Cancel {
 		c.TxnId = h.CopyBytes(m.TxnId, o)
 	}
 	return c
+}
+
+func (m *Cancel) equalWire(c *Cancel) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.TxnId) == string(c.TxnId) &&
+		m.ExpiresMs == c.ExpiresMs &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Retry = wire.NewType()
@@ -4685,6 +5094,11 @@ func (m *Retry) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Retry) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Retry)
+	return ok && m.equalWire(c)
+}
+
 func (m *Retry) mergeWire(h *wire.Heap, s string, o wire.Mode) *Retry {
 	if m == nil {
 		if m = (*Retry)(h.Take(wireType_Retry, unsafe.Sizeof(*m))); m == nil {
@@ -4729,6 +5143,15 @@ func (m *Retry) copyWire(h *wire.Heap, o wire.Mode) *Retry {
 		c.TxnId = h.CopyBytes(m.TxnId, o)
 	}
 	return c
+}
+
+func (m *Retry) equalWire(c *Retry) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.TxnId) == string(c.TxnId) &&
+		m.AbandonAttempt == c.AbandonAttempt &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Outcome = wire.NewType()
@@ -4799,6 +5222,11 @@ func (m *Outcome) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Outcome) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Outcome)
+	return ok && m.equalWire(c)
 }
 
 func (m *Outcome) mergeWire(h *wire.Heap, s string, o wire.Mode) *Outcome {
@@ -4887,6 +5315,16 @@ func (m *Outcome) copyWire(h *wire.Heap, o wire.Mode) *Outcome {
 	return c
 }
 
+func (m *Outcome) equalWire(c *Outcome) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Key == c.Key &&
+		m.Response.equalWire(c.Response) &&
+		slices.EqualFunc(m.Markers, c.Markers, func(x, y *SentMarker) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Marker = wire.NewType()
 
 func (m *Marker) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -4955,6 +5393,11 @@ func (m *Marker) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Marker) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Marker)
+	return ok && m.equalWire(c)
 }
 
 func (m *Marker) mergeWire(h *wire.Heap, s string, o wire.Mode) *Marker {
@@ -5028,6 +5471,18 @@ func (m *Marker) copyWire(h *wire.Heap, o wire.Mode) *Marker {
 		c.TxnId = h.CopyBytes(m.TxnId, o)
 	}
 	return c
+}
+
+func (m *Marker) equalWire(c *Marker) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.TxnId) == string(c.TxnId) &&
+		m.Attempt == c.Attempt &&
+		m.Commit == c.Commit &&
+		m.CutNumber == c.CutNumber &&
+		m.EndsTurns == c.EndsTurns &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_ProcessRecord = wire.NewType()
@@ -5205,6 +5660,11 @@ func (m *ProcessRecord) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *ProcessRecord) EqualWire(other proto.Message) bool {
+	c, ok := other.(*ProcessRecord)
+	return ok && m.equalWire(c)
 }
 
 func (m *ProcessRecord) mergeWire(h *wire.Heap, s string, o wire.Mode) *ProcessRecord {
@@ -5473,6 +5933,55 @@ func (m *ProcessRecord) copyWire(h *wire.Heap, o wire.Mode) *ProcessRecord {
 	return c
 }
 
+func (m *ProcessRecord) equalWire(c *ProcessRecord) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	switch x := m.Kind.(type) {
+	case nil:
+		if c.Kind != nil {
+			return false
+		}
+	case *ProcessRecord_Visit:
+		if y, _ := c.Kind.(*ProcessRecord_Visit); x == nil || y == nil || !(x.Visit.equalWire(y.Visit)) {
+			return false
+		}
+	case *ProcessRecord_Marker:
+		if y, _ := c.Kind.(*ProcessRecord_Marker); x == nil || y == nil || !(x.Marker.equalWire(y.Marker)) {
+			return false
+		}
+	case *ProcessRecord_Outcome:
+		if y, _ := c.Kind.(*ProcessRecord_Outcome); x == nil || y == nil || !(x.Outcome.equalWire(y.Outcome)) {
+			return false
+		}
+	case *ProcessRecord_Cancel:
+		if y, _ := c.Kind.(*ProcessRecord_Cancel); x == nil || y == nil || !(x.Cancel.equalWire(y.Cancel)) {
+			return false
+		}
+	case *ProcessRecord_Retry:
+		if y, _ := c.Kind.(*ProcessRecord_Retry); x == nil || y == nil || !(x.Retry.equalWire(y.Retry)) {
+			return false
+		}
+	case *ProcessRecord_PositionRequest:
+		if y, _ := c.Kind.(*ProcessRecord_PositionRequest); x == nil || y == nil || !(x.PositionRequest.equalWire(y.PositionRequest)) {
+			return false
+		}
+	case *ProcessRecord_Barrier:
+		if y, _ := c.Kind.(*ProcessRecord_Barrier); x == nil || y == nil || !(x.Barrier.equalWire(y.Barrier)) {
+			return false
+		}
+	case *ProcessRecord_End:
+		if y, _ := c.Kind.(*ProcessRecord_End); x == nil || y == nil || !(x.End.equalWire(y.End)) {
+			return false
+		}
+	case *ProcessRecord_LocalVisit:
+		if y, _ := c.Kind.(*ProcessRecord_LocalVisit); x == nil || y == nil || !(x.LocalVisit.equalWire(y.LocalVisit)) {
+			return false
+		}
+	}
+	return string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_LocalVisit = wire.NewType()
 
 func (m *LocalVisit) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -5533,6 +6042,11 @@ func (m *LocalVisit) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *LocalVisit) EqualWire(other proto.Message) bool {
+	c, ok := other.(*LocalVisit)
+	return ok && m.equalWire(c)
+}
+
 func (m *LocalVisit) mergeWire(h *wire.Heap, s string, o wire.Mode) *LocalVisit {
 	if m == nil {
 		if m = (*LocalVisit)(h.Take(wireType_LocalVisit, unsafe.Sizeof(*m))); m == nil {
@@ -5591,6 +6105,16 @@ func (m *LocalVisit) copyWire(h *wire.Heap, o wire.Mode) *LocalVisit {
 	return c
 }
 
+func (m *LocalVisit) equalWire(c *LocalVisit) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.TxnId) == string(c.TxnId) &&
+		m.Attempt == c.Attempt &&
+		m.Key == c.Key &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_End = wire.NewType()
 
 func (m *End) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -5637,6 +6161,11 @@ func (m *End) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *End) EqualWire(other proto.Message) bool {
+	c, ok := other.(*End)
+	return ok && m.equalWire(c)
+}
+
 func (m *End) mergeWire(h *wire.Heap, s string, o wire.Mode) *End {
 	if m == nil {
 		if m = (*End)(h.Take(wireType_End, unsafe.Sizeof(*m))); m == nil {
@@ -5672,6 +6201,14 @@ func (m *End) copyWire(h *wire.Heap, o wire.Mode) *End {
 		c.TxnId = h.CopyBytes(m.TxnId, o)
 	}
 	return c
+}
+
+func (m *End) equalWire(c *End) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.TxnId) == string(c.TxnId) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_PositionRequest = wire.NewType()
@@ -5738,6 +6275,11 @@ func (m *PositionRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *PositionRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*PositionRequest)
+	return ok && m.equalWire(c)
 }
 
 func (m *PositionRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *PositionRequest {
@@ -5817,6 +6359,16 @@ func (m *PositionRequest) copyWire(h *wire.Heap, o wire.Mode) *PositionRequest {
 	return c
 }
 
+func (m *PositionRequest) equalWire(c *PositionRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.Id) == string(c.Id) &&
+		m.ReplyTo.equalWire(c.ReplyTo) &&
+		slices.Equal(m.Keys, c.Keys) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Barrier = wire.NewType()
 
 func (m *Barrier) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -5861,6 +6413,11 @@ func (m *Barrier) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Barrier) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Barrier)
+	return ok && m.equalWire(c)
+}
+
 func (m *Barrier) mergeWire(h *wire.Heap, s string, o wire.Mode) *Barrier {
 	if m == nil {
 		if m = (*Barrier)(h.Take(wireType_Barrier, unsafe.Sizeof(*m))); m == nil {
@@ -5898,6 +6455,14 @@ func (m *Barrier) copyWire(h *wire.Heap, o wire.Mode) *Barrier {
 		h.Count(11)
 	}
 	return c
+}
+
+func (m *Barrier) equalWire(c *Barrier) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Offset == c.Offset &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_AggregatedRecord = wire.NewType()
@@ -5948,6 +6513,11 @@ func (m *AggregatedRecord) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *AggregatedRecord) EqualWire(other proto.Message) bool {
+	c, ok := other.(*AggregatedRecord)
+	return ok && m.equalWire(c)
 }
 
 func (m *AggregatedRecord) mergeWire(h *wire.Heap, s string, o wire.Mode) *AggregatedRecord {
@@ -6005,6 +6575,14 @@ func (m *AggregatedRecord) copyWire(h *wire.Heap, o wire.Mode) *AggregatedRecord
 		c.Records = list
 	}
 	return c
+}
+
+func (m *AggregatedRecord) equalWire(c *AggregatedRecord) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.EqualFunc(m.Records, c.Records, func(x, y *InnerRecord) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_InnerRecord = wire.NewType()
@@ -6083,6 +6661,11 @@ func (m *InnerRecord) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *InnerRecord) EqualWire(other proto.Message) bool {
+	c, ok := other.(*InnerRecord)
+	return ok && m.equalWire(c)
 }
 
 func (m *InnerRecord) mergeWire(h *wire.Heap, s string, o wire.Mode) *InnerRecord {
@@ -6174,6 +6757,18 @@ func (m *InnerRecord) copyWire(h *wire.Heap, o wire.Mode) *InnerRecord {
 	return c
 }
 
+func (m *InnerRecord) equalWire(c *InnerRecord) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.Key) == string(c.Key) &&
+		string(m.Value) == string(c.Value) &&
+		slices.EqualFunc(m.Headers, c.Headers, func(x, y *RecordHeader) bool { return x.equalWire(y) }) &&
+		m.Sequence == c.Sequence &&
+		m.TimeMs == c.TimeMs &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_RecordHeader = wire.NewType()
 
 func (m *RecordHeader) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -6228,6 +6823,11 @@ func (m *RecordHeader) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *RecordHeader) EqualWire(other proto.Message) bool {
+	c, ok := other.(*RecordHeader)
+	return ok && m.equalWire(c)
+}
+
 func (m *RecordHeader) mergeWire(h *wire.Heap, s string, o wire.Mode) *RecordHeader {
 	if m == nil {
 		if m = (*RecordHeader)(h.Take(wireType_RecordHeader, unsafe.Sizeof(*m))); m == nil {
@@ -6275,6 +6875,15 @@ func (m *RecordHeader) copyWire(h *wire.Heap, o wire.Mode) *RecordHeader {
 		c.Value = h.CopyBytes(m.Value, o)
 	}
 	return c
+}
+
+func (m *RecordHeader) equalWire(c *RecordHeader) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Key == c.Key &&
+		string(m.Value) == string(c.Value) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Commit = wire.NewType()
@@ -6387,6 +6996,11 @@ func (m *Commit) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Commit) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Commit)
+	return ok && m.equalWire(c)
 }
 
 func (m *Commit) mergeWire(h *wire.Heap, s string, o wire.Mode) *Commit {
@@ -6586,6 +7200,20 @@ func (m *Commit) copyWire(h *wire.Heap, o wire.Mode) *Commit {
 	return c
 }
 
+func (m *Commit) equalWire(c *Commit) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.EqualFunc(m.Partitions, c.Partitions, func(x, y *CommittedPartition) bool { return x.equalWire(y) }) &&
+		slices.Equal(m.Topics, c.Topics) &&
+		slices.EqualFunc(m.State, c.State, func(x, y *CommittedRecord) bool { return x.equalWire(y) }) &&
+		slices.EqualFunc(m.Changes, c.Changes, func(x, y *CommittedRecord) bool { return x.equalWire(y) }) &&
+		slices.EqualFunc(m.Messages, c.Messages, func(x, y *CommittedRecord) bool { return x.equalWire(y) }) &&
+		slices.EqualFunc(m.Responses, c.Responses, func(x, y *CommittedRecord) bool { return x.equalWire(y) }) &&
+		m.Offset == c.Offset &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_CommittedPartition = wire.NewType()
 
 func (m *CommittedPartition) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -6646,6 +7274,11 @@ func (m *CommittedPartition) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *CommittedPartition) EqualWire(other proto.Message) bool {
+	c, ok := other.(*CommittedPartition)
+	return ok && m.equalWire(c)
 }
 
 func (m *CommittedPartition) mergeWire(h *wire.Heap, s string, o wire.Mode) *CommittedPartition {
@@ -6712,6 +7345,17 @@ func (m *CommittedPartition) copyWire(h *wire.Heap, o wire.Mode) *CommittedParti
 		h.Count(44)
 	}
 	return c
+}
+
+func (m *CommittedPartition) equalWire(c *CommittedPartition) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Topic == c.Topic &&
+		m.Partition == c.Partition &&
+		m.Next == c.Next &&
+		m.Changes == c.Changes &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_CommittedRecord = wire.NewType()
@@ -6802,6 +7446,11 @@ func (m *CommittedRecord) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *CommittedRecord) EqualWire(other proto.Message) bool {
+	c, ok := other.(*CommittedRecord)
+	return ok && m.equalWire(c)
 }
 
 func (m *CommittedRecord) mergeWire(h *wire.Heap, s string, o wire.Mode) *CommittedRecord {
@@ -6911,6 +7560,20 @@ func (m *CommittedRecord) copyWire(h *wire.Heap, o wire.Mode) *CommittedRecord {
 	return c
 }
 
+func (m *CommittedRecord) equalWire(c *CommittedRecord) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Topic == c.Topic &&
+		m.Partition == c.Partition &&
+		string(m.Key) == string(c.Key) &&
+		string(m.Value) == string(c.Value) &&
+		slices.EqualFunc(m.Headers, c.Headers, func(x, y *RecordHeader) bool { return x.equalWire(y) }) &&
+		m.Sequence == c.Sequence &&
+		m.Writer == c.Writer &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Snapshot = wire.NewType()
 
 func (m *Snapshot) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -6955,6 +7618,11 @@ func (m *Snapshot) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Snapshot) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Snapshot)
+	return ok && m.equalWire(c)
+}
+
 func (m *Snapshot) mergeWire(h *wire.Heap, s string, o wire.Mode) *Snapshot {
 	if m == nil {
 		if m = (*Snapshot)(h.Take(wireType_Snapshot, unsafe.Sizeof(*m))); m == nil {
@@ -6992,6 +7660,14 @@ func (m *Snapshot) copyWire(h *wire.Heap, o wire.Mode) *Snapshot {
 		h.Count(11)
 	}
 	return c
+}
+
+func (m *Snapshot) equalWire(c *Snapshot) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Records == c.Records &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Received = wire.NewType()
@@ -7079,6 +7755,11 @@ func (m *Received) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Received) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Received)
+	return ok && m.equalWire(c)
 }
 
 func (m *Received) mergeWire(h *wire.Heap, s string, o wire.Mode) *Received {
@@ -7191,6 +7872,32 @@ func (m *Received) copyWire(h *wire.Heap, o wire.Mode) *Received {
 	return c
 }
 
+func (m *Received) equalWire(c *Received) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	switch x := m.Kind.(type) {
+	case nil:
+		if c.Kind != nil {
+			return false
+		}
+	case *Received_Stream:
+		if y, _ := c.Kind.(*Received_Stream); x == nil || y == nil || !(x.Stream.equalWire(y.Stream)) {
+			return false
+		}
+	case *Received_Requests:
+		if y, _ := c.Kind.(*Received_Requests); x == nil || y == nil || !(x.Requests.equalWire(y.Requests)) {
+			return false
+		}
+	case *Received_Evicted:
+		if y, _ := c.Kind.(*Received_Evicted); x == nil || y == nil || !(x.Evicted == y.Evicted) {
+			return false
+		}
+	}
+	return m.Writer == c.Writer &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_MessageStream = wire.NewType()
 
 func (m *MessageStream) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -7241,6 +7948,11 @@ func (m *MessageStream) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *MessageStream) EqualWire(other proto.Message) bool {
+	c, ok := other.(*MessageStream)
+	return ok && m.equalWire(c)
+}
+
 func (m *MessageStream) mergeWire(h *wire.Heap, s string, o wire.Mode) *MessageStream {
 	if m == nil {
 		if m = (*MessageStream)(h.Take(wireType_MessageStream, unsafe.Sizeof(*m))); m == nil {
@@ -7287,6 +7999,15 @@ func (m *MessageStream) copyWire(h *wire.Heap, o wire.Mode) *MessageStream {
 		h.Count(22)
 	}
 	return c
+}
+
+func (m *MessageStream) equalWire(c *MessageStream) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Last == c.Last &&
+		m.Highest == c.Highest &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_RequestSet = wire.NewType()
@@ -7355,6 +8076,11 @@ func (m *RequestSet) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *RequestSet) EqualWire(other proto.Message) bool {
+	c, ok := other.(*RequestSet)
+	return ok && m.equalWire(c)
+}
+
 func (m *RequestSet) mergeWire(h *wire.Heap, s string, o wire.Mode) *RequestSet {
 	if m == nil {
 		if m = (*RequestSet)(h.Take(wireType_RequestSet, unsafe.Sizeof(*m))); m == nil {
@@ -7418,6 +8144,15 @@ func (m *RequestSet) copyWire(h *wire.Heap, o wire.Mode) *RequestSet {
 	return c
 }
 
+func (m *RequestSet) equalWire(c *RequestSet) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.Equal(m.Ranges, c.Ranges) &&
+		m.Floor == c.Floor &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Instance = wire.NewType()
 
 func (m *Instance) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -7476,6 +8211,11 @@ func (m *Instance) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Instance) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Instance)
+	return ok && m.equalWire(c)
+}
+
 func (m *Instance) mergeWire(h *wire.Heap, s string, o wire.Mode) *Instance {
 	if m == nil {
 		if m = (*Instance)(h.Take(wireType_Instance, unsafe.Sizeof(*m))); m == nil {
@@ -7529,6 +8269,16 @@ func (m *Instance) copyWire(h *wire.Heap, o wire.Mode) *Instance {
 		c.Value = h.CopyBytes(m.Value, o)
 	}
 	return c
+}
+
+func (m *Instance) equalWire(c *Instance) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.Value) == string(c.Value) &&
+		m.Version == c.Version &&
+		m.DeletedVersion == c.DeletedVersion &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Lock = wire.NewType()
@@ -7669,6 +8419,11 @@ func (m *Lock) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Lock) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Lock)
+	return ok && m.equalWire(c)
 }
 
 func (m *Lock) mergeWire(h *wire.Heap, s string, o wire.Mode) *Lock {
@@ -7861,6 +8616,26 @@ func (m *Lock) copyWire(h *wire.Heap, o wire.Mode) *Lock {
 	return c
 }
 
+func (m *Lock) equalWire(c *Lock) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.TxnId) == string(c.TxnId) &&
+		m.Attempt == c.Attempt &&
+		m.Visit == c.Visit &&
+		m.Key == c.Key &&
+		m.Access == c.Access &&
+		m.Intent.equalWire(c.Intent) &&
+		m.SubmitTimeMs == c.SubmitTimeMs &&
+		m.EffectiveTimeMs == c.EffectiveTimeMs &&
+		(m.Before == nil) == (c.Before == nil) && string(m.Before) == string(c.Before) &&
+		slices.EqualFunc(m.Events, c.Events, func(x, y *Event) bool { return x.equalWire(y) }) &&
+		m.Saga == c.Saga &&
+		m.Origin == c.Origin &&
+		slices.EqualFunc(m.Calls, c.Calls, func(x, y *CallChange) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Event = wire.NewType()
 
 func (m *Event) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -7923,6 +8698,11 @@ func (m *Event) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Event) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Event)
+	return ok && m.equalWire(c)
+}
+
 func (m *Event) mergeWire(h *wire.Heap, s string, o wire.Mode) *Event {
 	if m == nil {
 		if m = (*Event)(h.Take(wireType_Event, unsafe.Sizeof(*m))); m == nil {
@@ -7982,6 +8762,16 @@ func (m *Event) copyWire(h *wire.Heap, o wire.Mode) *Event {
 		c.Value = h.CopyBytes(m.Value, o)
 	}
 	return c
+}
+
+func (m *Event) equalWire(c *Event) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Type == c.Type &&
+		m.Topic == c.Topic &&
+		string(m.Value) == string(c.Value) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_SuspendedVisit = wire.NewType()
@@ -8094,6 +8884,11 @@ func (m *SuspendedVisit) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *SuspendedVisit) EqualWire(other proto.Message) bool {
+	c, ok := other.(*SuspendedVisit)
+	return ok && m.equalWire(c)
 }
 
 func (m *SuspendedVisit) mergeWire(h *wire.Heap, s string, o wire.Mode) *SuspendedVisit {
@@ -8234,6 +9029,22 @@ func (m *SuspendedVisit) copyWire(h *wire.Heap, o wire.Mode) *SuspendedVisit {
 	return c
 }
 
+func (m *SuspendedVisit) equalWire(c *SuspendedVisit) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Sequence == c.Sequence &&
+		m.Visit.equalWire(c.Visit) &&
+		m.Key == c.Key &&
+		m.Access == c.Access &&
+		m.Placeholder == c.Placeholder &&
+		m.DueMs == c.DueMs &&
+		m.Stuck == c.Stuck &&
+		m.Call.equalWire(c.Call) &&
+		m.Outcome.equalWire(c.Outcome) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_CallState = wire.NewType()
 
 func (m *CallState) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -8304,6 +9115,11 @@ func (m *CallState) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *CallState) EqualWire(other proto.Message) bool {
+	c, ok := other.(*CallState)
+	return ok && m.equalWire(c)
 }
 
 func (m *CallState) mergeWire(h *wire.Heap, s string, o wire.Mode) *CallState {
@@ -8387,6 +9203,18 @@ func (m *CallState) copyWire(h *wire.Heap, o wire.Mode) *CallState {
 	return c
 }
 
+func (m *CallState) equalWire(c *CallState) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.SinceMs == c.SinceMs &&
+		m.Failed == c.Failed &&
+		m.Error == c.Error &&
+		m.Key == c.Key &&
+		m.DueMs == c.DueMs &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Delivery = wire.NewType()
 
 func (m *Delivery) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -8447,6 +9275,11 @@ func (m *Delivery) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Delivery) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Delivery)
+	return ok && m.equalWire(c)
 }
 
 func (m *Delivery) mergeWire(h *wire.Heap, s string, o wire.Mode) *Delivery {
@@ -8511,6 +9344,15 @@ func (m *Delivery) copyWire(h *wire.Heap, o wire.Mode) *Delivery {
 		}
 	}
 	return c
+}
+
+func (m *Delivery) equalWire(c *Delivery) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Call.equalWire(c.Call) &&
+		m.Retry.equalWire(c.Retry) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_IdempotencyRecord = wire.NewType()
@@ -8623,6 +9465,11 @@ func (m *IdempotencyRecord) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *IdempotencyRecord) EqualWire(other proto.Message) bool {
+	c, ok := other.(*IdempotencyRecord)
+	return ok && m.equalWire(c)
 }
 
 func (m *IdempotencyRecord) mergeWire(h *wire.Heap, s string, o wire.Mode) *IdempotencyRecord {
@@ -8756,6 +9603,22 @@ func (m *IdempotencyRecord) copyWire(h *wire.Heap, o wire.Mode) *IdempotencyReco
 	return c
 }
 
+func (m *IdempotencyRecord) equalWire(c *IdempotencyRecord) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Key == c.Key &&
+		string(m.Fingerprint) == string(c.Fingerprint) &&
+		string(m.TxnId) == string(c.TxnId) &&
+		m.Outcome.equalWire(c.Outcome) &&
+		slices.EqualFunc(m.Waiters, c.Waiters, func(x, y *WaitingRetry) bool { return x.equalWire(y) }) &&
+		string(m.Signature) == string(c.Signature) &&
+		m.Accepted == c.Accepted &&
+		m.Saga == c.Saga &&
+		m.Redrive == c.Redrive &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_OutcomeBlock = wire.NewType()
 
 func (m *OutcomeBlock) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -8850,6 +9713,11 @@ func (m *OutcomeBlock) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *OutcomeBlock) EqualWire(other proto.Message) bool {
+	c, ok := other.(*OutcomeBlock)
+	return ok && m.equalWire(c)
 }
 
 func (m *OutcomeBlock) mergeWire(h *wire.Heap, s string, o wire.Mode) *OutcomeBlock {
@@ -8955,6 +9823,19 @@ func (m *OutcomeBlock) copyWire(h *wire.Heap, o wire.Mode) *OutcomeBlock {
 	return c
 }
 
+func (m *OutcomeBlock) equalWire(c *OutcomeBlock) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.Digests) == string(c.Digests) &&
+		string(m.Entries) == string(c.Entries) &&
+		slices.Equal(m.Terms, c.Terms) &&
+		m.Bounds.equalWire(c.Bounds) &&
+		m.TimeMs == c.TimeMs &&
+		m.History == c.History &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_IdempotencyBounds = wire.NewType()
 
 func (m *IdempotencyBounds) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -9015,6 +9896,11 @@ func (m *IdempotencyBounds) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *IdempotencyBounds) EqualWire(other proto.Message) bool {
+	c, ok := other.(*IdempotencyBounds)
+	return ok && m.equalWire(c)
 }
 
 func (m *IdempotencyBounds) mergeWire(h *wire.Heap, s string, o wire.Mode) *IdempotencyBounds {
@@ -9083,6 +9969,17 @@ func (m *IdempotencyBounds) copyWire(h *wire.Heap, o wire.Mode) *IdempotencyBoun
 	return c
 }
 
+func (m *IdempotencyBounds) equalWire(c *IdempotencyBounds) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.HorizonMs == c.HorizonMs &&
+		m.FutureMinMs == c.FutureMinMs &&
+		m.FutureMaxMs == c.FutureMaxMs &&
+		m.Filtered == c.Filtered &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_WaitingRetry = wire.NewType()
 
 func (m *WaitingRetry) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -9141,6 +10038,11 @@ func (m *WaitingRetry) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *WaitingRetry) EqualWire(other proto.Message) bool {
+	c, ok := other.(*WaitingRetry)
+	return ok && m.equalWire(c)
+}
+
 func (m *WaitingRetry) mergeWire(h *wire.Heap, s string, o wire.Mode) *WaitingRetry {
 	if m == nil {
 		if m = (*WaitingRetry)(h.Take(wireType_WaitingRetry, unsafe.Sizeof(*m))); m == nil {
@@ -9193,6 +10095,15 @@ func (m *WaitingRetry) copyWire(h *wire.Heap, o wire.Mode) *WaitingRetry {
 		}
 	}
 	return c
+}
+
+func (m *WaitingRetry) equalWire(c *WaitingRetry) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.TxnId) == string(c.TxnId) &&
+		m.ReplyTo.equalWire(c.ReplyTo) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_StateRecord = wire.NewType()
@@ -9385,6 +10296,11 @@ func (m *StateRecord) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *StateRecord) EqualWire(other proto.Message) bool {
+	c, ok := other.(*StateRecord)
+	return ok && m.equalWire(c)
 }
 
 func (m *StateRecord) mergeWire(h *wire.Heap, s string, o wire.Mode) *StateRecord {
@@ -9671,6 +10587,59 @@ func (m *StateRecord) copyWire(h *wire.Heap, o wire.Mode) *StateRecord {
 	return c
 }
 
+func (m *StateRecord) equalWire(c *StateRecord) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	switch x := m.Kind.(type) {
+	case nil:
+		if c.Kind != nil {
+			return false
+		}
+	case *StateRecord_Lock:
+		if y, _ := c.Kind.(*StateRecord_Lock); x == nil || y == nil || !(x.Lock.equalWire(y.Lock)) {
+			return false
+		}
+	case *StateRecord_SuspendedVisit:
+		if y, _ := c.Kind.(*StateRecord_SuspendedVisit); x == nil || y == nil || !(x.SuspendedVisit.equalWire(y.SuspendedVisit)) {
+			return false
+		}
+	case *StateRecord_IdempotencyRecord:
+		if y, _ := c.Kind.(*StateRecord_IdempotencyRecord); x == nil || y == nil || !(x.IdempotencyRecord.equalWire(y.IdempotencyRecord)) {
+			return false
+		}
+	case *StateRecord_Cancel:
+		if y, _ := c.Kind.(*StateRecord_Cancel); x == nil || y == nil || !(x.Cancel.equalWire(y.Cancel)) {
+			return false
+		}
+	case *StateRecord_Received:
+		if y, _ := c.Kind.(*StateRecord_Received); x == nil || y == nil || !(x.Received.equalWire(y.Received)) {
+			return false
+		}
+	case *StateRecord_Snapshot:
+		if y, _ := c.Kind.(*StateRecord_Snapshot); x == nil || y == nil || !(x.Snapshot.equalWire(y.Snapshot)) {
+			return false
+		}
+	case *StateRecord_Deferred:
+		if y, _ := c.Kind.(*StateRecord_Deferred); x == nil || y == nil || !(x.Deferred.equalWire(y.Deferred)) {
+			return false
+		}
+	case *StateRecord_Checkpoint:
+		if y, _ := c.Kind.(*StateRecord_Checkpoint); x == nil || y == nil || !(x.Checkpoint.equalWire(y.Checkpoint)) {
+			return false
+		}
+	case *StateRecord_IdempotencyBounds:
+		if y, _ := c.Kind.(*StateRecord_IdempotencyBounds); x == nil || y == nil || !(x.IdempotencyBounds.equalWire(y.IdempotencyBounds)) {
+			return false
+		}
+	case *StateRecord_CallCursor:
+		if y, _ := c.Kind.(*StateRecord_CallCursor); x == nil || y == nil || !(x.CallCursor.equalWire(y.CallCursor)) {
+			return false
+		}
+	}
+	return string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_CallCursor = wire.NewType()
 
 func (m *CallCursor) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -9725,6 +10694,11 @@ func (m *CallCursor) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *CallCursor) EqualWire(other proto.Message) bool {
+	c, ok := other.(*CallCursor)
+	return ok && m.equalWire(c)
 }
 
 func (m *CallCursor) mergeWire(h *wire.Heap, s string, o wire.Mode) *CallCursor {
@@ -9782,6 +10756,16 @@ func (m *CallCursor) copyWire(h *wire.Heap, o wire.Mode) *CallCursor {
 		h.Count(33)
 	}
 	return c
+}
+
+func (m *CallCursor) equalWire(c *CallCursor) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.DueMs == c.DueMs &&
+		m.Position == c.Position &&
+		m.Base == c.Base &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Checkpoint = wire.NewType()
@@ -9900,6 +10884,11 @@ func (m *Checkpoint) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Checkpoint) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Checkpoint)
+	return ok && m.equalWire(c)
 }
 
 func (m *Checkpoint) mergeWire(h *wire.Heap, s string, o wire.Mode) *Checkpoint {
@@ -10058,6 +11047,25 @@ func (m *Checkpoint) copyWire(h *wire.Heap, o wire.Mode) *Checkpoint {
 	return c
 }
 
+func (m *Checkpoint) equalWire(c *Checkpoint) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Epoch == c.Epoch &&
+		m.Sequence == c.Sequence &&
+		m.Next == c.Next &&
+		m.Changes == c.Changes &&
+		m.StorageEnd == c.StorageEnd &&
+		m.Announcement == c.Announcement &&
+		m.Writer == c.Writer &&
+		m.JournalTopic == c.JournalTopic &&
+		m.JournalPartition == c.JournalPartition &&
+		m.JournalOffset == c.JournalOffset &&
+		m.Crashes == c.Crashes &&
+		slices.EqualFunc(m.PoisonCandidates, c.PoisonCandidates, func(x, y *PoisonCandidate) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_PoisonCandidate = wire.NewType()
 
 func (m *PoisonCandidate) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -10122,6 +11130,11 @@ func (m *PoisonCandidate) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *PoisonCandidate) EqualWire(other proto.Message) bool {
+	c, ok := other.(*PoisonCandidate)
+	return ok && m.equalWire(c)
+}
+
 func (m *PoisonCandidate) mergeWire(h *wire.Heap, s string, o wire.Mode) *PoisonCandidate {
 	if m == nil {
 		if m = (*PoisonCandidate)(h.Take(wireType_PoisonCandidate, unsafe.Sizeof(*m))); m == nil {
@@ -10184,6 +11197,17 @@ func (m *PoisonCandidate) copyWire(h *wire.Heap, o wire.Mode) *PoisonCandidate {
 		c.TxnId = h.CopyBytes(m.TxnId, o)
 	}
 	return c
+}
+
+func (m *PoisonCandidate) equalWire(c *PoisonCandidate) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.TxnId) == string(c.TxnId) &&
+		m.Visit == c.Visit &&
+		m.Attempts == c.Attempts &&
+		m.LastMs == c.LastMs &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Deferred = wire.NewType()
@@ -10252,6 +11276,11 @@ func (m *Deferred) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Deferred) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Deferred)
+	return ok && m.equalWire(c)
+}
+
 func (m *Deferred) mergeWire(h *wire.Heap, s string, o wire.Mode) *Deferred {
 	if m == nil {
 		if m = (*Deferred)(h.Take(wireType_Deferred, unsafe.Sizeof(*m))); m == nil {
@@ -10312,6 +11341,17 @@ func (m *Deferred) copyWire(h *wire.Heap, o wire.Mode) *Deferred {
 		c.Value = h.CopyBytes(m.Value, o)
 	}
 	return c
+}
+
+func (m *Deferred) equalWire(c *Deferred) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Sequence == c.Sequence &&
+		m.Offset == c.Offset &&
+		string(m.Key) == string(c.Key) &&
+		string(m.Value) == string(c.Value) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Response = wire.NewType()
@@ -10582,6 +11622,11 @@ func (m *Response) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Response) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Response)
+	return ok && m.equalWire(c)
 }
 
 func (m *Response) mergeWire(h *wire.Heap, s string, o wire.Mode) *Response {
@@ -10897,6 +11942,41 @@ func (m *Response) copyWire(h *wire.Heap, o wire.Mode) *Response {
 	return c
 }
 
+func (m *Response) equalWire(c *Response) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.TxnId) == string(c.TxnId) &&
+		m.Edge == c.Edge &&
+		m.Error.equalWire(c.Error) &&
+		string(m.Value) == string(c.Value) &&
+		m.Attempts == c.Attempts &&
+		string(m.OriginalTxnId) == string(c.OriginalTxnId) &&
+		m.Partition.equalWire(c.Partition) &&
+		m.Changes == c.Changes &&
+		m.CutNumber == c.CutNumber &&
+		m.Version == c.Version &&
+		slices.EqualFunc(m.Cached, c.Cached, func(x, y *CachedInstance) bool { return x.equalWire(y) }) &&
+		slices.EqualFunc(m.Commits, c.Commits, func(x, y *Marker) bool { return x.equalWire(y) }) &&
+		m.AbortedLocks == c.AbortedLocks &&
+		string(m.Signature) == string(c.Signature) &&
+		string(m.Txn) == string(c.Txn) &&
+		m.EndedMs == c.EndedMs &&
+		string(m.Calls) == string(c.Calls) &&
+		m.SagaAttempt == c.SagaAttempt &&
+		m.Function == c.Function &&
+		m.Concern == c.Concern &&
+		m.Command == c.Command &&
+		string(m.Submitter) == string(c.Submitter) &&
+		m.AsCaller == c.AsCaller &&
+		m.Outline == c.Outline &&
+		m.Throttle.equalWire(c.Throttle) &&
+		m.StaffMessage == c.StaffMessage &&
+		m.FlowControl.equalWire(c.FlowControl) &&
+		m.Reads.equalWire(c.Reads) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_FlowControl = wire.NewType()
 
 func (m *FlowControl) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -10941,6 +12021,11 @@ func (m *FlowControl) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *FlowControl) EqualWire(other proto.Message) bool {
+	c, ok := other.(*FlowControl)
+	return ok && m.equalWire(c)
+}
+
 func (m *FlowControl) mergeWire(h *wire.Heap, s string, o wire.Mode) *FlowControl {
 	if m == nil {
 		if m = (*FlowControl)(h.Take(wireType_FlowControl, unsafe.Sizeof(*m))); m == nil {
@@ -10978,6 +12063,14 @@ func (m *FlowControl) copyWire(h *wire.Heap, o wire.Mode) *FlowControl {
 		h.Count(11)
 	}
 	return c
+}
+
+func (m *FlowControl) equalWire(c *FlowControl) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.SpacingNs == c.SpacingNs &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Throttle = wire.NewType()
@@ -11046,6 +12139,11 @@ func (m *Throttle) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Throttle) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Throttle)
+	return ok && m.equalWire(c)
 }
 
 func (m *Throttle) mergeWire(h *wire.Heap, s string, o wire.Mode) *Throttle {
@@ -11123,6 +12221,17 @@ func (m *Throttle) copyWire(h *wire.Heap, o wire.Mode) *Throttle {
 	return c
 }
 
+func (m *Throttle) equalWire(c *Throttle) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.CallerName == c.CallerName &&
+		m.CallerTenant == c.CallerTenant &&
+		m.UntilMs == c.UntilMs &&
+		m.Caller == c.Caller &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_CachedInstance = wire.NewType()
 
 func (m *CachedInstance) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -11181,6 +12290,11 @@ func (m *CachedInstance) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *CachedInstance) EqualWire(other proto.Message) bool {
+	c, ok := other.(*CachedInstance)
+	return ok && m.equalWire(c)
+}
+
 func (m *CachedInstance) mergeWire(h *wire.Heap, s string, o wire.Mode) *CachedInstance {
 	if m == nil {
 		if m = (*CachedInstance)(h.Take(wireType_CachedInstance, unsafe.Sizeof(*m))); m == nil {
@@ -11234,6 +12348,16 @@ func (m *CachedInstance) copyWire(h *wire.Heap, o wire.Mode) *CachedInstance {
 		c.Value = h.CopyBytes(m.Value, o)
 	}
 	return c
+}
+
+func (m *CachedInstance) equalWire(c *CachedInstance) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.Value) == string(c.Value) &&
+		m.Version == c.Version &&
+		m.Missing == c.Missing &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_DeadLetter = wire.NewType()
@@ -11394,6 +12518,11 @@ func (m *DeadLetter) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *DeadLetter) EqualWire(other proto.Message) bool {
+	c, ok := other.(*DeadLetter)
+	return ok && m.equalWire(c)
 }
 
 func (m *DeadLetter) mergeWire(h *wire.Heap, s string, o wire.Mode) *DeadLetter {
@@ -11587,6 +12716,28 @@ func (m *DeadLetter) copyWire(h *wire.Heap, o wire.Mode) *DeadLetter {
 	return c
 }
 
+func (m *DeadLetter) equalWire(c *DeadLetter) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Topic == c.Topic &&
+		m.Partition == c.Partition &&
+		m.Offset == c.Offset &&
+		m.Reason == c.Reason &&
+		string(m.TxnId) == string(c.TxnId) &&
+		string(m.Key) == string(c.Key) &&
+		string(m.Value) == string(c.Value) &&
+		m.TimeMs == c.TimeMs &&
+		m.Disposition == c.Disposition &&
+		m.Txn.equalWire(c.Txn) &&
+		m.Redrive.equalWire(c.Redrive) &&
+		m.RecordTimeMs == c.RecordTimeMs &&
+		m.Source == c.Source &&
+		m.ContentType == c.ContentType &&
+		m.Attempt.equalWire(c.Attempt) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Redrive = wire.NewType()
 
 func (m *Redrive) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -11677,6 +12828,11 @@ func (m *Redrive) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Redrive) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Redrive)
+	return ok && m.equalWire(c)
 }
 
 func (m *Redrive) mergeWire(h *wire.Heap, s string, o wire.Mode) *Redrive {
@@ -11782,6 +12938,21 @@ func (m *Redrive) copyWire(h *wire.Heap, o wire.Mode) *Redrive {
 	return c
 }
 
+func (m *Redrive) equalWire(c *Redrive) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Offset == c.Offset &&
+		string(m.TxnId) == string(c.TxnId) &&
+		m.Discarded == c.Discarded &&
+		m.Author == c.Author &&
+		m.Reason == c.Reason &&
+		m.Sent == c.Sent &&
+		m.Writer == c.Writer &&
+		m.Sequence == c.Sequence &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_UpdatePayload = wire.NewType()
 
 func (m *UpdatePayload) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -11834,6 +13005,11 @@ func (m *UpdatePayload) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *UpdatePayload) EqualWire(other proto.Message) bool {
+	c, ok := other.(*UpdatePayload)
+	return ok && m.equalWire(c)
 }
 
 func (m *UpdatePayload) mergeWire(h *wire.Heap, s string, o wire.Mode) *UpdatePayload {
@@ -11896,6 +13072,15 @@ func (m *UpdatePayload) copyWire(h *wire.Heap, o wire.Mode) *UpdatePayload {
 	return c
 }
 
+func (m *UpdatePayload) equalWire(c *UpdatePayload) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.Value) == string(c.Value) &&
+		slices.Equal(m.Paths, c.Paths) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_RepairPayload = wire.NewType()
 
 func (m *RepairPayload) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -11956,6 +13141,11 @@ func (m *RepairPayload) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *RepairPayload) EqualWire(other proto.Message) bool {
+	c, ok := other.(*RepairPayload)
+	return ok && m.equalWire(c)
 }
 
 func (m *RepairPayload) mergeWire(h *wire.Heap, s string, o wire.Mode) *RepairPayload {
@@ -12022,6 +13212,15 @@ func (m *RepairPayload) copyWire(h *wire.Heap, o wire.Mode) *RepairPayload {
 	return c
 }
 
+func (m *RepairPayload) equalWire(c *RepairPayload) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.After.equalWire(c.After) &&
+		m.Before.equalWire(c.Before) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Empty = wire.NewType()
 
 func (m *Empty) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -12060,6 +13259,11 @@ func (m *Empty) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Empty) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Empty)
+	return ok && m.equalWire(c)
+}
+
 func (m *Empty) mergeWire(h *wire.Heap, s string, o wire.Mode) *Empty {
 	if m == nil {
 		if m = (*Empty)(h.Take(wireType_Empty, unsafe.Sizeof(*m))); m == nil {
@@ -12086,4 +13290,11 @@ func (m *Empty) copyWire(h *wire.Heap, o wire.Mode) *Empty {
 		h.Count(0)
 	}
 	return c
+}
+
+func (m *Empty) equalWire(c *Empty) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.unknownFields) == string(c.unknownFields)
 }

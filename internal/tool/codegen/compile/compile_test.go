@@ -125,6 +125,8 @@ func TestReplaceKeepsUnrelatedFiles(t *testing.T) {
 		"a/gone.pb.go":             "// A licence.\n\n" + header("protoc-gen-go", "a/gone.proto"),
 		"a/gone_protoopaque.pb.go": header("protoc-gen-go", "a/gone.proto"),
 		"a/gone_grpc.pb.go":        header("protoc-gen-go-grpc", "a/gone.proto"),
+		"a/gone.wire.pb.go":        header("protoc-gen-rkcy", "a/gone.proto"),
+		"a/gone_vtproto.pb.go":     header("protoc-gen-rkcy", "a/gone.proto"),
 		"a/gone.rkcy.go":           header("protoc-gen-rkcy", "a/gone.proto"),
 		"a/gone.rkcy.sql":          strings.ReplaceAll(header("protoc-gen-rkcy", "a/gone.proto"), "//", "--"),
 		"a/gone.openapi.json":      fmt.Sprintf(openapi, "gone"),
@@ -144,8 +146,8 @@ func TestReplaceKeepsUnrelatedFiles(t *testing.T) {
 	}
 	removed, err := compile.GoOutput.Replace(dir, []compile.File{{Name: "a/model.pb.go", Content: "package a\n"}})
 	want := []string{
-		"a/gone.openapi.json", "a/gone.pb.go", "a/gone.rkcy.go", "a/gone.rkcy.sql", "a/gone_grpc.pb.go",
-		"a/gone_protoopaque.pb.go",
+		"a/gone.openapi.json", "a/gone.pb.go", "a/gone.rkcy.go", "a/gone.rkcy.sql", "a/gone.wire.pb.go",
+		"a/gone_grpc.pb.go", "a/gone_protoopaque.pb.go", "a/gone_vtproto.pb.go",
 	}
 	if err != nil || !slices.Equal(removed, want) {
 		t.Errorf("removed %v, want %v (%v)", removed, want, err)

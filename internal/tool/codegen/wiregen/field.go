@@ -32,7 +32,9 @@ func isFloat(f *protogen.Field) bool {
 }
 
 // isPointer reports whether a singular field that is in no oneof has a pointer to a number or a string.
-func isPointer(f *protogen.Field) bool { return f.Desc.HasPresence() && f.Message == nil && !isBytes(f) }
+func isPointer(f *protogen.Field) bool {
+	return f.Desc.HasPresence() && f.Message == nil && !isBytes(f)
+}
 
 // keyAndValue returns the fields of a map's entry.
 func keyAndValue(f *protogen.Field) (key, value *protogen.Field) {

@@ -87,6 +87,9 @@ func (p *printer) mergeField(f *protogen.Field) {
 		p.line("x, _ := m.%s.(*%s)", f.Oneof.GoName, p.name(f.GoIdent))
 		p.line("if x == nil {\nx = new(%s)\nm.%s = x\n}", p.name(f.GoIdent), f.Oneof.GoName)
 		p.readValue(c, f, "x."+f.GoName)
+	case isPointer(f) && isText(f):
+		p.line("if %s {", c.atTag(f))
+		p.readOptionalText(f)
 	case isPointer(f):
 		p.line("if %s {\nvar e %s", c.atTag(f), p.goType(f))
 		p.readValue(c, f, "e")
@@ -178,6 +181,18 @@ func (p *printer) readValue(c cursor, f *protogen.Field, x string) {
 		p.line("v, after := wire.%s(%s)", numberReader(f), c.afterTag(f))
 		p.line("%s, %s = %s, after", x, c.index, p.fromBits(f))
 	}
+}
+
+// readOptionalText is readValue for an optional string.
+func (p *printer) readOptionalText(f *protogen.Field) {
+	slowly := fmt.Sprintf("m.%s, i = h.ReadOptionalText(%s, o)", f.GoName, inMessage.afterTag(f))
+	if len(tagOf(f)) > 1 {
+		p.line("%s", slowly)
+		return
+	}
+	p.line("if o.Aliases() && wire.IsShort(s, i, t) {")
+	p.line("e, after := wire.ReadShort(s, i, t)")
+	p.line("m.%s, i = %s, after\n} else {\n%s\n}", f.GoName, p.newPointer(f, "e"), slowly)
 }
 
 // readPart prints statements that declare the variable part, and read the bytes after the length of f into it.

@@ -94,7 +94,7 @@ func (p *printer) write(name string, goPackage protogen.GoPackageName, source st
 	out.P(")\n\n", p.body.String())
 }
 
-// function is one of the four functions of a message.
+// function is one of the five functions of a message.
 type function struct {
 	// method is its name as a method.
 	method string
@@ -108,6 +108,7 @@ var (
 	sizeFunction  = function{"SizeWire", "Size"}
 	mergeFunction = function{"mergeWire", "Merge"}
 	copyFunction  = function{"copyWire", "Copy"}
+	equalFunction = function{"equalWire", "Equal"}
 )
 
 // declare prints the first line of a function of m.

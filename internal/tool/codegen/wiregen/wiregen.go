@@ -1,8 +1,8 @@
 // Package wiregen generates the methods of wire.Message, which package codec and the engine use in place of the protobuf
 // runtime. Package wire describes what they do, and holds all that does not depend on a message's fields.
 //
-// Each message gets four functions, and a file of this package prints each: put.go, size.go, merge.go and copy.go. Their
-// variables have the same names everywhere: m is the message, h the heap, and o the mode.
+// Each message gets five functions, and a file of this package prints each: put.go, size.go, merge.go, copy.go and
+// equal.go. Their variables have the same names everywhere: m is the message, h the heap, and o the mode.
 package wiregen
 
 import (
@@ -48,7 +48,7 @@ func isSupported(m *protogen.Message) bool {
 		return false
 	}
 	// Go does not allow a field and a method with the same name.
-	methods := []string{"PutWire", "SizeWire", "NewWire", "MergeWire", "CopyWire"}
+	methods := []string{"PutWire", "SizeWire", "NewWire", "MergeWire", "CopyWire", "EqualWire"}
 	for _, f := range m.Fields {
 		if slices.Contains(methods, f.GoName) || f.Oneof != nil && slices.Contains(methods, f.Oneof.GoName) {
 			return false
@@ -90,9 +90,10 @@ func (p *printer) message(m *protogen.Message) {
 	}
 	p.merge(m)
 	p.copy(m)
+	p.equal(m)
 }
 
-// entryPoints prints the methods that convert the results of the typed functions to an interface.
+// entryPoints prints the methods that adapt the typed functions to the interface.
 func (p *printer) entryPoints(m *protogen.Message) {
 	hasText := reaches(m, func(f *protogen.Field) bool { return isText(f) || isBytes(f) })
 	name, result := p.name(m.GoIdent), p.use(protoPackage)+".Message"
@@ -108,4 +109,7 @@ func (p *printer) entryPoints(m *protogen.Message) {
 
 	p.line("func (m *%s) CopyWire(h *wire.Heap, check bool) %s {", name, result)
 	finish(p.call(copyFunction, m, "m", "h, h.CopyMode(check)"))
+
+	p.line("func (m *%s) EqualWire(other %s) bool {", name, result)
+	p.line("c, ok := other.(*%s)\nreturn ok && %s\n}\n", name, p.call(equalFunction, m, "m", "c"))
 }

@@ -72,6 +72,11 @@ func (m *Rank) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Rank) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Rank)
+	return ok && m.equalWire(c)
+}
+
 func (m *Rank) mergeWire(h *wire.Heap, s string, o wire.Mode) *Rank {
 	if m == nil {
 		if m = (*Rank)(h.Take(wireType_Rank, unsafe.Sizeof(*m))); m == nil {
@@ -136,6 +141,16 @@ func (m *Rank) copyWire(h *wire.Heap, o wire.Mode) *Rank {
 		}
 	}
 	return c
+}
+
+func (m *Rank) equalWire(c *Rank) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Title == c.Title &&
+		m.Revision == c.Revision &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Summons = wire.NewType()
@@ -214,6 +229,11 @@ func (m *Summons) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Summons) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Summons)
+	return ok && m.equalWire(c)
 }
 
 func (m *Summons) mergeWire(h *wire.Heap, s string, o wire.Mode) *Summons {
@@ -304,4 +324,16 @@ func (m *Summons) copyWire(h *wire.Heap, o wire.Mode) *Summons {
 		}
 	}
 	return c
+}
+
+func (m *Summons) equalWire(c *Summons) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Guild == c.Guild &&
+		m.Title == c.Title &&
+		m.Inviter == c.Inviter &&
+		m.InviterRevision == c.InviterRevision &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

@@ -5,7 +5,7 @@ package edgev1
 
 import (
 	wire "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
-	imported2 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+	imported3 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 	proto "google.golang.org/protobuf/proto"
 	slices "slices"
@@ -66,6 +66,11 @@ func (m *TunnelSubmitRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *TunnelSubmitRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*TunnelSubmitRequest)
+	return ok && m.equalWire(c)
 }
 
 func (m *TunnelSubmitRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *TunnelSubmitRequest {
@@ -129,6 +134,15 @@ func (m *TunnelSubmitRequest) copyWire(h *wire.Heap, o wire.Mode) *TunnelSubmitR
 		c.Records = list
 	}
 	return c
+}
+
+func (m *TunnelSubmitRequest) equalWire(c *TunnelSubmitRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.EqualFunc(m.Records, c.Records, func(x, y *TunnelRecord) bool { return x.equalWire(y) }) &&
+		m.Edge == c.Edge &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_TunnelRecord = wire.NewType()
@@ -223,6 +237,11 @@ func (m *TunnelRecord) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *TunnelRecord) EqualWire(other proto.Message) bool {
+	c, ok := other.(*TunnelRecord)
+	return ok && m.equalWire(c)
+}
+
 func (m *TunnelRecord) mergeWire(h *wire.Heap, s string, o wire.Mode) *TunnelRecord {
 	if m == nil {
 		if m = (*TunnelRecord)(h.Take(wireType_TunnelRecord, unsafe.Sizeof(*m))); m == nil {
@@ -263,7 +282,7 @@ func (m *TunnelRecord) mergeWire(h *wire.Heap, s string, o wire.Mode) *TunnelRec
 			m.Headers = wire.GrowList(h, 0, m.Headers, wire.CountParts(s, i, 1))
 		}
 		for byte(t) == 0x2a {
-			var e *imported2.RecordHeader
+			var e *imported3.RecordHeader
 			var part string
 			if wire.IsShort(s, i, t) {
 				part, i = wire.ReadShort(s, i, t)
@@ -318,7 +337,7 @@ func (m *TunnelRecord) copyWire(h *wire.Heap, o wire.Mode) *TunnelRecord {
 		c.Value = h.CopyBytes(m.Value, o)
 	}
 	if len(m.Headers) > 0 {
-		list := wire.NewList[imported2.RecordHeader](h, 0, len(m.Headers))
+		list := wire.NewList[imported3.RecordHeader](h, 0, len(m.Headers))
 		for i, e := range m.Headers {
 			if e = wire.Copy(e, h, o); e == nil {
 				return nil
@@ -328,6 +347,20 @@ func (m *TunnelRecord) copyWire(h *wire.Heap, o wire.Mode) *TunnelRecord {
 		c.Headers = list
 	}
 	return c
+}
+
+func (m *TunnelRecord) equalWire(c *TunnelRecord) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Topic == c.Topic &&
+		m.Partition == c.Partition &&
+		string(m.Key) == string(c.Key) &&
+		string(m.Value) == string(c.Value) &&
+		slices.EqualFunc(m.Headers, c.Headers, func(x, y *imported3.RecordHeader) bool { return wire.Equal(x, y) }) &&
+		m.Writer == c.Writer &&
+		m.Sequence == c.Sequence &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_TunnelSubmitResponse = wire.NewType()
@@ -392,6 +425,11 @@ func (m *TunnelSubmitResponse) CopyWire(h *wire.Heap, check bool) proto.Message 
 		return r
 	}
 	return nil
+}
+
+func (m *TunnelSubmitResponse) EqualWire(other proto.Message) bool {
+	c, ok := other.(*TunnelSubmitResponse)
+	return ok && m.equalWire(c)
 }
 
 func (m *TunnelSubmitResponse) mergeWire(h *wire.Heap, s string, o wire.Mode) *TunnelSubmitResponse {
@@ -465,6 +503,15 @@ func (m *TunnelSubmitResponse) copyWire(h *wire.Heap, o wire.Mode) *TunnelSubmit
 	return c
 }
 
+func (m *TunnelSubmitResponse) equalWire(c *TunnelSubmitResponse) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.Equal(m.Rejected, c.Rejected) &&
+		slices.EqualFunc(m.Responses, c.Responses, func(x, y []byte) bool { return string(x) == string(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_TunnelReadRequest = wire.NewType()
 
 func (m *TunnelReadRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -517,6 +564,11 @@ func (m *TunnelReadRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *TunnelReadRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*TunnelReadRequest)
+	return ok && m.equalWire(c)
 }
 
 func (m *TunnelReadRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *TunnelReadRequest {
@@ -584,6 +636,15 @@ func (m *TunnelReadRequest) copyWire(h *wire.Heap, o wire.Mode) *TunnelReadReque
 	return c
 }
 
+func (m *TunnelReadRequest) equalWire(c *TunnelReadRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Concern == c.Concern &&
+		slices.Equal(m.Keys, c.Keys) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_TunnelReadResponse = wire.NewType()
 
 func (m *TunnelReadResponse) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -632,6 +693,11 @@ func (m *TunnelReadResponse) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *TunnelReadResponse) EqualWire(other proto.Message) bool {
+	c, ok := other.(*TunnelReadResponse)
+	return ok && m.equalWire(c)
 }
 
 func (m *TunnelReadResponse) mergeWire(h *wire.Heap, s string, o wire.Mode) *TunnelReadResponse {
@@ -689,6 +755,14 @@ func (m *TunnelReadResponse) copyWire(h *wire.Heap, o wire.Mode) *TunnelReadResp
 		c.Results = list
 	}
 	return c
+}
+
+func (m *TunnelReadResponse) equalWire(c *TunnelReadResponse) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.EqualFunc(m.Results, c.Results, func(x, y *TunnelReadResult) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_TunnelReadResult = wire.NewType()
@@ -757,6 +831,11 @@ func (m *TunnelReadResult) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *TunnelReadResult) EqualWire(other proto.Message) bool {
+	c, ok := other.(*TunnelReadResult)
+	return ok && m.equalWire(c)
 }
 
 func (m *TunnelReadResult) mergeWire(h *wire.Heap, s string, o wire.Mode) *TunnelReadResult {
@@ -830,4 +909,14 @@ func (m *TunnelReadResult) copyWire(h *wire.Heap, o wire.Mode) *TunnelReadResult
 		}
 	}
 	return c
+}
+
+func (m *TunnelReadResult) equalWire(c *TunnelReadResult) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Index == c.Index &&
+		wire.Equal(m.Instance, c.Instance) &&
+		wire.Equal(m.Error, c.Error) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

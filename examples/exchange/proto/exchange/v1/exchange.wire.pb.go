@@ -7,6 +7,7 @@ import (
 	wire "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 	proto "google.golang.org/protobuf/proto"
+	slices "slices"
 	unsafe "unsafe"
 )
 
@@ -68,6 +69,11 @@ func (m *DepositRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *DepositRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*DepositRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *DepositRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *DepositRequest {
 	if m == nil {
 		if m = (*DepositRequest)(h.Take(wireType_DepositRequest, unsafe.Sizeof(*m))); m == nil {
@@ -125,6 +131,15 @@ func (m *DepositRequest) copyWire(h *wire.Heap, o wire.Mode) *DepositRequest {
 		}
 	}
 	return c
+}
+
+func (m *DepositRequest) equalWire(c *DepositRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Owner == c.Owner &&
+		m.Funds.equalWire(c.Funds) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_PlaceOrderRequest = wire.NewType()
@@ -209,6 +224,11 @@ func (m *PlaceOrderRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *PlaceOrderRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*PlaceOrderRequest)
+	return ok && m.equalWire(c)
 }
 
 func (m *PlaceOrderRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *PlaceOrderRequest {
@@ -310,6 +330,20 @@ func (m *PlaceOrderRequest) copyWire(h *wire.Heap, o wire.Mode) *PlaceOrderReque
 	return c
 }
 
+func (m *PlaceOrderRequest) equalWire(c *PlaceOrderRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Owner == c.Owner &&
+		m.Market == c.Market &&
+		m.Side == c.Side &&
+		m.Price == c.Price &&
+		m.Quantity == c.Quantity &&
+		m.Lifetime == c.Lifetime &&
+		m.AtMarket == c.AtMarket &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_CancelOrderRequest = wire.NewType()
 
 func (m *CancelOrderRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -356,6 +390,11 @@ func (m *CancelOrderRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *CancelOrderRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*CancelOrderRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *CancelOrderRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *CancelOrderRequest {
 	if m == nil {
 		if m = (*CancelOrderRequest)(h.Take(wireType_CancelOrderRequest, unsafe.Sizeof(*m))); m == nil {
@@ -396,6 +435,14 @@ func (m *CancelOrderRequest) copyWire(h *wire.Heap, o wire.Mode) *CancelOrderReq
 		}
 	}
 	return c
+}
+
+func (m *CancelOrderRequest) equalWire(c *CancelOrderRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Funds = wire.NewType()
@@ -450,6 +497,11 @@ func (m *Funds) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Funds) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Funds)
+	return ok && m.equalWire(c)
+}
+
 func (m *Funds) mergeWire(h *wire.Heap, s string, o wire.Mode) *Funds {
 	if m == nil {
 		if m = (*Funds)(h.Take(wireType_Funds, unsafe.Sizeof(*m))); m == nil {
@@ -499,6 +551,15 @@ func (m *Funds) copyWire(h *wire.Heap, o wire.Mode) *Funds {
 		}
 	}
 	return c
+}
+
+func (m *Funds) equalWire(c *Funds) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Asset == c.Asset &&
+		m.Amount == c.Amount &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Account = wire.NewType()
@@ -563,6 +624,11 @@ func (m *Account) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Account) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Account)
+	return ok && m.equalWire(c)
 }
 
 func (m *Account) mergeWire(h *wire.Heap, s string, o wire.Mode) *Account {
@@ -643,6 +709,16 @@ func (m *Account) copyWire(h *wire.Heap, o wire.Mode) *Account {
 	return c
 }
 
+func (m *Account) equalWire(c *Account) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		slices.EqualFunc(m.Balances, c.Balances, func(x, y *Funds) bool { return x.equalWire(y) }) &&
+		m.Volume == c.Volume &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Settlement = wire.NewType()
 
 func (m *Settlement) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -697,6 +773,11 @@ func (m *Settlement) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Settlement) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Settlement)
+	return ok && m.equalWire(c)
 }
 
 func (m *Settlement) mergeWire(h *wire.Heap, s string, o wire.Mode) *Settlement {
@@ -765,6 +846,15 @@ func (m *Settlement) copyWire(h *wire.Heap, o wire.Mode) *Settlement {
 	return c
 }
 
+func (m *Settlement) equalWire(c *Settlement) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.EqualFunc(m.Credits, c.Credits, func(x, y *Funds) bool { return x.equalWire(y) }) &&
+		m.Volume == c.Volume &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Market = wire.NewType()
 
 func (m *Market) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -823,6 +913,11 @@ func (m *Market) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Market) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Market)
+	return ok && m.equalWire(c)
 }
 
 func (m *Market) mergeWire(h *wire.Heap, s string, o wire.Mode) *Market {
@@ -886,6 +981,16 @@ func (m *Market) copyWire(h *wire.Heap, o wire.Mode) *Market {
 		}
 	}
 	return c
+}
+
+func (m *Market) equalWire(c *Market) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Name == c.Name &&
+		m.Sequence == c.Sequence &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Order = wire.NewType()
@@ -996,6 +1101,11 @@ func (m *Order) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Order) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Order)
+	return ok && m.equalWire(c)
 }
 
 func (m *Order) mergeWire(h *wire.Heap, s string, o wire.Mode) *Order {
@@ -1135,6 +1245,23 @@ func (m *Order) copyWire(h *wire.Heap, o wire.Mode) *Order {
 	return c
 }
 
+func (m *Order) equalWire(c *Order) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Owner == c.Owner &&
+		m.Market == c.Market &&
+		m.Side == c.Side &&
+		m.Price == c.Price &&
+		m.Quantity == c.Quantity &&
+		m.Remaining == c.Remaining &&
+		m.Sequence == c.Sequence &&
+		wire.EqualTimestamp(m.Expires, c.Expires) &&
+		m.OwnCanceled == c.OwnCanceled &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Trade = wire.NewType()
 
 func (m *Trade) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1239,6 +1366,11 @@ func (m *Trade) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Trade) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Trade)
+	return ok && m.equalWire(c)
 }
 
 func (m *Trade) mergeWire(h *wire.Heap, s string, o wire.Mode) *Trade {
@@ -1372,6 +1504,22 @@ func (m *Trade) copyWire(h *wire.Heap, o wire.Mode) *Trade {
 	return c
 }
 
+func (m *Trade) equalWire(c *Trade) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Taker == c.Taker &&
+		m.Maker == c.Maker &&
+		m.Market == c.Market &&
+		m.Price == c.Price &&
+		m.Quantity == c.Quantity &&
+		m.Side == c.Side &&
+		m.Sequence == c.Sequence &&
+		wire.EqualTimestamp(m.Time, c.Time) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Withdrawal = wire.NewType()
 
 func (m *Withdrawal) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1452,6 +1600,11 @@ func (m *Withdrawal) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Withdrawal) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Withdrawal)
+	return ok && m.equalWire(c)
 }
 
 func (m *Withdrawal) mergeWire(h *wire.Heap, s string, o wire.Mode) *Withdrawal {
@@ -1547,4 +1700,16 @@ func (m *Withdrawal) copyWire(h *wire.Heap, o wire.Mode) *Withdrawal {
 		}
 	}
 	return c
+}
+
+func (m *Withdrawal) equalWire(c *Withdrawal) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Owner == c.Owner &&
+		m.Funds.equalWire(c.Funds) &&
+		m.Address == c.Address &&
+		m.Reference == c.Reference &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

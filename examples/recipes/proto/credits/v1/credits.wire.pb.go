@@ -86,6 +86,11 @@ func (m *Account) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Account) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Account)
+	return ok && m.equalWire(c)
+}
+
 func (m *Account) mergeWire(h *wire.Heap, s string, o wire.Mode) *Account {
 	if m == nil {
 		if m = (*Account)(h.Take(wireType_Account, unsafe.Sizeof(*m))); m == nil {
@@ -173,6 +178,18 @@ func (m *Account) copyWire(h *wire.Heap, o wire.Mode) *Account {
 	return c
 }
 
+func (m *Account) equalWire(c *Account) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Balance == c.Balance &&
+		m.WebhookUrl == c.WebhookUrl &&
+		m.WebhookSecret == c.WebhookSecret &&
+		m.KeyHash == c.KeyHash &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Amount = wire.NewType()
 
 func (m *Amount) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -217,6 +234,11 @@ func (m *Amount) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Amount) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Amount)
+	return ok && m.equalWire(c)
+}
+
 func (m *Amount) mergeWire(h *wire.Heap, s string, o wire.Mode) *Amount {
 	if m == nil {
 		if m = (*Amount)(h.Take(wireType_Amount, unsafe.Sizeof(*m))); m == nil {
@@ -254,6 +276,14 @@ func (m *Amount) copyWire(h *wire.Heap, o wire.Mode) *Amount {
 		h.Count(11)
 	}
 	return c
+}
+
+func (m *Amount) equalWire(c *Amount) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Value == c.Value &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_PaymentEvent = wire.NewType()
@@ -332,6 +362,11 @@ func (m *PaymentEvent) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *PaymentEvent) EqualWire(other proto.Message) bool {
+	c, ok := other.(*PaymentEvent)
+	return ok && m.equalWire(c)
 }
 
 func (m *PaymentEvent) mergeWire(h *wire.Heap, s string, o wire.Mode) *PaymentEvent {
@@ -423,6 +458,18 @@ func (m *PaymentEvent) copyWire(h *wire.Heap, o wire.Mode) *PaymentEvent {
 	return c
 }
 
+func (m *PaymentEvent) equalWire(c *PaymentEvent) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Account == c.Account &&
+		m.Amount == c.Amount &&
+		wire.EqualTimestamp(m.Received, c.Received) &&
+		m.NeedsReview == c.NeedsReview &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Statement = wire.NewType()
 
 func (m *Statement) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -483,6 +530,11 @@ func (m *Statement) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Statement) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Statement)
+	return ok && m.equalWire(c)
 }
 
 func (m *Statement) mergeWire(h *wire.Heap, s string, o wire.Mode) *Statement {
@@ -546,6 +598,16 @@ func (m *Statement) copyWire(h *wire.Heap, o wire.Mode) *Statement {
 	return c
 }
 
+func (m *Statement) equalWire(c *Statement) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Account == c.Account &&
+		string(m.Pdf) == string(c.Pdf) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_DeleteAccountRequest = wire.NewType()
 
 func (m *DeleteAccountRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -592,6 +654,11 @@ func (m *DeleteAccountRequest) CopyWire(h *wire.Heap, check bool) proto.Message 
 	return nil
 }
 
+func (m *DeleteAccountRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*DeleteAccountRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *DeleteAccountRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *DeleteAccountRequest {
 	if m == nil {
 		if m = (*DeleteAccountRequest)(h.Take(wireType_DeleteAccountRequest, unsafe.Sizeof(*m))); m == nil {
@@ -632,6 +699,14 @@ func (m *DeleteAccountRequest) copyWire(h *wire.Heap, o wire.Mode) *DeleteAccoun
 		}
 	}
 	return c
+}
+
+func (m *DeleteAccountRequest) equalWire(c *DeleteAccountRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Account == c.Account &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_SpendRequest = wire.NewType()
@@ -686,6 +761,11 @@ func (m *SpendRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *SpendRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*SpendRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *SpendRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *SpendRequest {
 	if m == nil {
 		if m = (*SpendRequest)(h.Take(wireType_SpendRequest, unsafe.Sizeof(*m))); m == nil {
@@ -737,6 +817,15 @@ func (m *SpendRequest) copyWire(h *wire.Heap, o wire.Mode) *SpendRequest {
 	return c
 }
 
+func (m *SpendRequest) equalWire(c *SpendRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Account == c.Account &&
+		m.Amount == c.Amount &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_CreateKeyRequest = wire.NewType()
 
 func (m *CreateKeyRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -783,6 +872,11 @@ func (m *CreateKeyRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *CreateKeyRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*CreateKeyRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *CreateKeyRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *CreateKeyRequest {
 	if m == nil {
 		if m = (*CreateKeyRequest)(h.Take(wireType_CreateKeyRequest, unsafe.Sizeof(*m))); m == nil {
@@ -823,6 +917,14 @@ func (m *CreateKeyRequest) copyWire(h *wire.Heap, o wire.Mode) *CreateKeyRequest
 		}
 	}
 	return c
+}
+
+func (m *CreateKeyRequest) equalWire(c *CreateKeyRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Account == c.Account &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Secret = wire.NewType()
@@ -871,6 +973,11 @@ func (m *Secret) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Secret) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Secret)
+	return ok && m.equalWire(c)
+}
+
 func (m *Secret) mergeWire(h *wire.Heap, s string, o wire.Mode) *Secret {
 	if m == nil {
 		if m = (*Secret)(h.Take(wireType_Secret, unsafe.Sizeof(*m))); m == nil {
@@ -911,4 +1018,12 @@ func (m *Secret) copyWire(h *wire.Heap, o wire.Mode) *Secret {
 		}
 	}
 	return c
+}
+
+func (m *Secret) equalWire(c *Secret) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Key == c.Key &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

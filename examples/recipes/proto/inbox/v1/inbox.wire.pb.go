@@ -64,6 +64,11 @@ func (m *Session) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Session) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Session)
+	return ok && m.equalWire(c)
+}
+
 func (m *Session) mergeWire(h *wire.Heap, s string, o wire.Mode) *Session {
 	if m == nil {
 		if m = (*Session)(h.Take(wireType_Session, unsafe.Sizeof(*m))); m == nil {
@@ -118,6 +123,15 @@ func (m *Session) copyWire(h *wire.Heap, o wire.Mode) *Session {
 	return c
 }
 
+func (m *Session) equalWire(c *Session) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.User == c.User &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Inbox = wire.NewType()
 
 func (m *Inbox) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -168,6 +182,11 @@ func (m *Inbox) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Inbox) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Inbox)
+	return ok && m.equalWire(c)
 }
 
 func (m *Inbox) mergeWire(h *wire.Heap, s string, o wire.Mode) *Inbox {
@@ -221,6 +240,15 @@ func (m *Inbox) copyWire(h *wire.Heap, o wire.Mode) *Inbox {
 	return c
 }
 
+func (m *Inbox) equalWire(c *Inbox) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Unread == c.Unread &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Guest = wire.NewType()
 
 func (m *Guest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -267,6 +295,11 @@ func (m *Guest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Guest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Guest)
+	return ok && m.equalWire(c)
+}
+
 func (m *Guest) mergeWire(h *wire.Heap, s string, o wire.Mode) *Guest {
 	if m == nil {
 		if m = (*Guest)(h.Take(wireType_Guest, unsafe.Sizeof(*m))); m == nil {
@@ -307,6 +340,14 @@ func (m *Guest) copyWire(h *wire.Heap, o wire.Mode) *Guest {
 		}
 	}
 	return c
+}
+
+func (m *Guest) equalWire(c *Guest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.User == c.User &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Count = wire.NewType()
@@ -353,6 +394,11 @@ func (m *Count) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Count) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Count)
+	return ok && m.equalWire(c)
+}
+
 func (m *Count) mergeWire(h *wire.Heap, s string, o wire.Mode) *Count {
 	if m == nil {
 		if m = (*Count)(h.Take(wireType_Count, unsafe.Sizeof(*m))); m == nil {
@@ -390,4 +436,12 @@ func (m *Count) copyWire(h *wire.Heap, o wire.Mode) *Count {
 		h.Count(11)
 	}
 	return c
+}
+
+func (m *Count) equalWire(c *Count) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Unread == c.Unread &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

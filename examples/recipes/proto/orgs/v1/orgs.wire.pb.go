@@ -64,6 +64,11 @@ func (m *Org) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Org) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Org)
+	return ok && m.equalWire(c)
+}
+
 func (m *Org) mergeWire(h *wire.Heap, s string, o wire.Mode) *Org {
 	if m == nil {
 		if m = (*Org)(h.Take(wireType_Org, unsafe.Sizeof(*m))); m == nil {
@@ -116,6 +121,15 @@ func (m *Org) copyWire(h *wire.Heap, o wire.Mode) *Org {
 		}
 	}
 	return c
+}
+
+func (m *Org) equalWire(c *Org) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Name == c.Name &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Member = wire.NewType()
@@ -176,6 +190,11 @@ func (m *Member) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Member) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Member)
+	return ok && m.equalWire(c)
 }
 
 func (m *Member) mergeWire(h *wire.Heap, s string, o wire.Mode) *Member {
@@ -239,6 +258,16 @@ func (m *Member) copyWire(h *wire.Heap, o wire.Mode) *Member {
 		}
 	}
 	return c
+}
+
+func (m *Member) equalWire(c *Member) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Role == c.Role &&
+		m.Revision == c.Revision &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Invitation = wire.NewType()
@@ -315,6 +344,11 @@ func (m *Invitation) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Invitation) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Invitation)
+	return ok && m.equalWire(c)
 }
 
 func (m *Invitation) mergeWire(h *wire.Heap, s string, o wire.Mode) *Invitation {
@@ -404,6 +438,18 @@ func (m *Invitation) copyWire(h *wire.Heap, o wire.Mode) *Invitation {
 	return c
 }
 
+func (m *Invitation) equalWire(c *Invitation) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.CodeHash == c.CodeHash &&
+		m.Org == c.Org &&
+		m.Role == c.Role &&
+		m.Inviter == c.Inviter &&
+		m.InviterRevision == c.InviterRevision &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_InvitationCode = wire.NewType()
 
 func (m *InvitationCode) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -450,6 +496,11 @@ func (m *InvitationCode) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *InvitationCode) EqualWire(other proto.Message) bool {
+	c, ok := other.(*InvitationCode)
+	return ok && m.equalWire(c)
+}
+
 func (m *InvitationCode) mergeWire(h *wire.Heap, s string, o wire.Mode) *InvitationCode {
 	if m == nil {
 		if m = (*InvitationCode)(h.Take(wireType_InvitationCode, unsafe.Sizeof(*m))); m == nil {
@@ -490,4 +541,12 @@ func (m *InvitationCode) copyWire(h *wire.Heap, o wire.Mode) *InvitationCode {
 		}
 	}
 	return c
+}
+
+func (m *InvitationCode) equalWire(c *InvitationCode) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Code == c.Code &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

@@ -7,6 +7,7 @@ import (
 	wire "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 	proto "google.golang.org/protobuf/proto"
+	slices "slices"
 	unsafe "unsafe"
 )
 
@@ -60,6 +61,11 @@ func (m *CreatePlayerRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *CreatePlayerRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*CreatePlayerRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *CreatePlayerRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *CreatePlayerRequest {
 	if m == nil {
 		if m = (*CreatePlayerRequest)(h.Take(wireType_CreatePlayerRequest, unsafe.Sizeof(*m))); m == nil {
@@ -105,6 +111,14 @@ func (m *CreatePlayerRequest) copyWire(h *wire.Heap, o wire.Mode) *CreatePlayerR
 		}
 	}
 	return c
+}
+
+func (m *CreatePlayerRequest) equalWire(c *CreatePlayerRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Player.equalWire(c.Player) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_ReadPlayerRequest = wire.NewType()
@@ -153,6 +167,11 @@ func (m *ReadPlayerRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *ReadPlayerRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*ReadPlayerRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *ReadPlayerRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *ReadPlayerRequest {
 	if m == nil {
 		if m = (*ReadPlayerRequest)(h.Take(wireType_ReadPlayerRequest, unsafe.Sizeof(*m))); m == nil {
@@ -193,6 +212,14 @@ func (m *ReadPlayerRequest) copyWire(h *wire.Heap, o wire.Mode) *ReadPlayerReque
 		}
 	}
 	return c
+}
+
+func (m *ReadPlayerRequest) equalWire(c *ReadPlayerRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_UpdatePlayerRequest = wire.NewType()
@@ -255,6 +282,11 @@ func (m *UpdatePlayerRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *UpdatePlayerRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*UpdatePlayerRequest)
+	return ok && m.equalWire(c)
 }
 
 func (m *UpdatePlayerRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *UpdatePlayerRequest {
@@ -321,6 +353,15 @@ func (m *UpdatePlayerRequest) copyWire(h *wire.Heap, o wire.Mode) *UpdatePlayerR
 	return c
 }
 
+func (m *UpdatePlayerRequest) equalWire(c *UpdatePlayerRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Player.equalWire(c.Player) &&
+		wire.EqualFieldMask(m.UpdateMask, c.UpdateMask) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_DeletePlayerRequest = wire.NewType()
 
 func (m *DeletePlayerRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -367,6 +408,11 @@ func (m *DeletePlayerRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *DeletePlayerRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*DeletePlayerRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *DeletePlayerRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *DeletePlayerRequest {
 	if m == nil {
 		if m = (*DeletePlayerRequest)(h.Take(wireType_DeletePlayerRequest, unsafe.Sizeof(*m))); m == nil {
@@ -407,6 +453,14 @@ func (m *DeletePlayerRequest) copyWire(h *wire.Heap, o wire.Mode) *DeletePlayerR
 		}
 	}
 	return c
+}
+
+func (m *DeletePlayerRequest) equalWire(c *DeletePlayerRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_CreateCharacterRequest = wire.NewType()
@@ -459,6 +513,11 @@ func (m *CreateCharacterRequest) CopyWire(h *wire.Heap, check bool) proto.Messag
 	return nil
 }
 
+func (m *CreateCharacterRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*CreateCharacterRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *CreateCharacterRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *CreateCharacterRequest {
 	if m == nil {
 		if m = (*CreateCharacterRequest)(h.Take(wireType_CreateCharacterRequest, unsafe.Sizeof(*m))); m == nil {
@@ -504,6 +563,14 @@ func (m *CreateCharacterRequest) copyWire(h *wire.Heap, o wire.Mode) *CreateChar
 		}
 	}
 	return c
+}
+
+func (m *CreateCharacterRequest) equalWire(c *CreateCharacterRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Character.equalWire(c.Character) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_ReadCharacterRequest = wire.NewType()
@@ -552,6 +619,11 @@ func (m *ReadCharacterRequest) CopyWire(h *wire.Heap, check bool) proto.Message 
 	return nil
 }
 
+func (m *ReadCharacterRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*ReadCharacterRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *ReadCharacterRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *ReadCharacterRequest {
 	if m == nil {
 		if m = (*ReadCharacterRequest)(h.Take(wireType_ReadCharacterRequest, unsafe.Sizeof(*m))); m == nil {
@@ -592,6 +664,14 @@ func (m *ReadCharacterRequest) copyWire(h *wire.Heap, o wire.Mode) *ReadCharacte
 		}
 	}
 	return c
+}
+
+func (m *ReadCharacterRequest) equalWire(c *ReadCharacterRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_UpdateCharacterRequest = wire.NewType()
@@ -654,6 +734,11 @@ func (m *UpdateCharacterRequest) CopyWire(h *wire.Heap, check bool) proto.Messag
 		return r
 	}
 	return nil
+}
+
+func (m *UpdateCharacterRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*UpdateCharacterRequest)
+	return ok && m.equalWire(c)
 }
 
 func (m *UpdateCharacterRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *UpdateCharacterRequest {
@@ -720,6 +805,15 @@ func (m *UpdateCharacterRequest) copyWire(h *wire.Heap, o wire.Mode) *UpdateChar
 	return c
 }
 
+func (m *UpdateCharacterRequest) equalWire(c *UpdateCharacterRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Character.equalWire(c.Character) &&
+		wire.EqualFieldMask(m.UpdateMask, c.UpdateMask) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_DeleteCharacterRequest = wire.NewType()
 
 func (m *DeleteCharacterRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -766,6 +860,11 @@ func (m *DeleteCharacterRequest) CopyWire(h *wire.Heap, check bool) proto.Messag
 	return nil
 }
 
+func (m *DeleteCharacterRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*DeleteCharacterRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *DeleteCharacterRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *DeleteCharacterRequest {
 	if m == nil {
 		if m = (*DeleteCharacterRequest)(h.Take(wireType_DeleteCharacterRequest, unsafe.Sizeof(*m))); m == nil {
@@ -806,6 +905,14 @@ func (m *DeleteCharacterRequest) copyWire(h *wire.Heap, o wire.Mode) *DeleteChar
 		}
 	}
 	return c
+}
+
+func (m *DeleteCharacterRequest) equalWire(c *DeleteCharacterRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_FundCharacterRequest = wire.NewType()
@@ -876,6 +983,11 @@ func (m *FundCharacterRequest) CopyWire(h *wire.Heap, check bool) proto.Message 
 		return r
 	}
 	return nil
+}
+
+func (m *FundCharacterRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*FundCharacterRequest)
+	return ok && m.equalWire(c)
 }
 
 func (m *FundCharacterRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *FundCharacterRequest {
@@ -964,6 +1076,16 @@ func (m *FundCharacterRequest) copyWire(h *wire.Heap, o wire.Mode) *FundCharacte
 	return c
 }
 
+func (m *FundCharacterRequest) equalWire(c *FundCharacterRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Currency.equalWire(c.Currency) &&
+		slices.EqualFunc(m.Items, c.Items, func(x, y *Item) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_TradeRequest = wire.NewType()
 
 func (m *TradeRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1024,6 +1146,11 @@ func (m *TradeRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *TradeRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*TradeRequest)
+	return ok && m.equalWire(c)
 }
 
 func (m *TradeRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *TradeRequest {
@@ -1090,6 +1217,15 @@ func (m *TradeRequest) copyWire(h *wire.Heap, o wire.Mode) *TradeRequest {
 	return c
 }
 
+func (m *TradeRequest) equalWire(c *TradeRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Lhs.equalWire(c.Lhs) &&
+		m.Rhs.equalWire(c.Rhs) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_TradeResponse = wire.NewType()
 
 func (m *TradeResponse) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1150,6 +1286,11 @@ func (m *TradeResponse) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *TradeResponse) EqualWire(other proto.Message) bool {
+	c, ok := other.(*TradeResponse)
+	return ok && m.equalWire(c)
 }
 
 func (m *TradeResponse) mergeWire(h *wire.Heap, s string, o wire.Mode) *TradeResponse {
@@ -1216,6 +1357,15 @@ func (m *TradeResponse) copyWire(h *wire.Heap, o wire.Mode) *TradeResponse {
 	return c
 }
 
+func (m *TradeResponse) equalWire(c *TradeResponse) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Lhs.equalWire(c.Lhs) &&
+		m.Rhs.equalWire(c.Rhs) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_ReadOffersRequest = wire.NewType()
 
 func (m *ReadOffersRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1260,6 +1410,11 @@ func (m *ReadOffersRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *ReadOffersRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*ReadOffersRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *ReadOffersRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *ReadOffersRequest {
 	if m == nil {
 		if m = (*ReadOffersRequest)(h.Take(wireType_ReadOffersRequest, unsafe.Sizeof(*m))); m == nil {
@@ -1297,6 +1452,14 @@ func (m *ReadOffersRequest) copyWire(h *wire.Heap, o wire.Mode) *ReadOffersReque
 		h.Count(2)
 	}
 	return c
+}
+
+func (m *ReadOffersRequest) equalWire(c *ReadOffersRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Sent == c.Sent &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_ReadOffersResponse = wire.NewType()
@@ -1347,6 +1510,11 @@ func (m *ReadOffersResponse) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *ReadOffersResponse) EqualWire(other proto.Message) bool {
+	c, ok := other.(*ReadOffersResponse)
+	return ok && m.equalWire(c)
 }
 
 func (m *ReadOffersResponse) mergeWire(h *wire.Heap, s string, o wire.Mode) *ReadOffersResponse {
@@ -1404,6 +1572,14 @@ func (m *ReadOffersResponse) copyWire(h *wire.Heap, o wire.Mode) *ReadOffersResp
 		c.Offers = list
 	}
 	return c
+}
+
+func (m *ReadOffersResponse) equalWire(c *ReadOffersResponse) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.EqualFunc(m.Offers, c.Offers, func(x, y *OfferView) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_OfferView = wire.NewType()
@@ -1470,6 +1646,11 @@ func (m *OfferView) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *OfferView) EqualWire(other proto.Message) bool {
+	c, ok := other.(*OfferView)
+	return ok && m.equalWire(c)
 }
 
 func (m *OfferView) mergeWire(h *wire.Heap, s string, o wire.Mode) *OfferView {
@@ -1543,6 +1724,16 @@ func (m *OfferView) copyWire(h *wire.Heap, o wire.Mode) *OfferView {
 	return c
 }
 
+func (m *OfferView) equalWire(c *OfferView) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Offer.equalWire(c.Offer) &&
+		m.LhsName == c.LhsName &&
+		m.RhsName == c.RhsName &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_AcceptOfferRequest = wire.NewType()
 
 func (m *AcceptOfferRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1589,6 +1780,11 @@ func (m *AcceptOfferRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *AcceptOfferRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*AcceptOfferRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *AcceptOfferRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *AcceptOfferRequest {
 	if m == nil {
 		if m = (*AcceptOfferRequest)(h.Take(wireType_AcceptOfferRequest, unsafe.Sizeof(*m))); m == nil {
@@ -1629,6 +1825,14 @@ func (m *AcceptOfferRequest) copyWire(h *wire.Heap, o wire.Mode) *AcceptOfferReq
 		}
 	}
 	return c
+}
+
+func (m *AcceptOfferRequest) equalWire(c *AcceptOfferRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_CancelOfferRequest = wire.NewType()
@@ -1677,6 +1881,11 @@ func (m *CancelOfferRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *CancelOfferRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*CancelOfferRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *CancelOfferRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *CancelOfferRequest {
 	if m == nil {
 		if m = (*CancelOfferRequest)(h.Take(wireType_CancelOfferRequest, unsafe.Sizeof(*m))); m == nil {
@@ -1717,4 +1926,12 @@ func (m *CancelOfferRequest) copyWire(h *wire.Heap, o wire.Mode) *CancelOfferReq
 		}
 	}
 	return c
+}
+
+func (m *CancelOfferRequest) equalWire(c *CancelOfferRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

@@ -7,6 +7,7 @@ import (
 	wire "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 	proto "google.golang.org/protobuf/proto"
+	slices "slices"
 	unsafe "unsafe"
 )
 
@@ -84,6 +85,11 @@ func (m *Player) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Player) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Player)
+	return ok && m.equalWire(c)
 }
 
 func (m *Player) mergeWire(h *wire.Heap, s string, o wire.Mode) *Player {
@@ -173,6 +179,18 @@ func (m *Player) copyWire(h *wire.Heap, o wire.Mode) *Player {
 	return c
 }
 
+func (m *Player) equalWire(c *Player) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Username == c.Username &&
+		m.Active == c.Active &&
+		m.LimitsId == c.LimitsId &&
+		m.Owner == c.Owner &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Limits = wire.NewType()
 
 func (m *Limits) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -225,6 +243,11 @@ func (m *Limits) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Limits) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Limits)
+	return ok && m.equalWire(c)
+}
+
 func (m *Limits) mergeWire(h *wire.Heap, s string, o wire.Mode) *Limits {
 	if m == nil {
 		if m = (*Limits)(h.Take(wireType_Limits, unsafe.Sizeof(*m))); m == nil {
@@ -274,6 +297,15 @@ func (m *Limits) copyWire(h *wire.Heap, o wire.Mode) *Limits {
 		}
 	}
 	return c
+}
+
+func (m *Limits) equalWire(c *Limits) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.MaxCharactersPerPlayer == c.MaxCharactersPerPlayer &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Currency = wire.NewType()
@@ -336,6 +368,11 @@ func (m *Currency) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Currency) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Currency)
+	return ok && m.equalWire(c)
 }
 
 func (m *Currency) mergeWire(h *wire.Heap, s string, o wire.Mode) *Currency {
@@ -404,6 +441,17 @@ func (m *Currency) copyWire(h *wire.Heap, o wire.Mode) *Currency {
 	return c
 }
 
+func (m *Currency) equalWire(c *Currency) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Gold == c.Gold &&
+		m.Faction_0 == c.Faction_0 &&
+		m.Faction_1 == c.Faction_1 &&
+		m.Faction_2 == c.Faction_2 &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Item = wire.NewType()
 
 func (m *Item) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -458,6 +506,11 @@ func (m *Item) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Item) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Item)
+	return ok && m.equalWire(c)
+}
+
 func (m *Item) mergeWire(h *wire.Heap, s string, o wire.Mode) *Item {
 	if m == nil {
 		if m = (*Item)(h.Take(wireType_Item, unsafe.Sizeof(*m))); m == nil {
@@ -510,6 +563,15 @@ func (m *Item) copyWire(h *wire.Heap, o wire.Mode) *Item {
 		}
 	}
 	return c
+}
+
+func (m *Item) equalWire(c *Item) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Description == c.Description &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Character = wire.NewType()
@@ -610,6 +672,11 @@ func (m *Character) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Character) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Character)
+	return ok && m.equalWire(c)
 }
 
 func (m *Character) mergeWire(h *wire.Heap, s string, o wire.Mode) *Character {
@@ -743,6 +810,20 @@ func (m *Character) copyWire(h *wire.Heap, o wire.Mode) *Character {
 	return c
 }
 
+func (m *Character) equalWire(c *Character) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.PlayerId == c.PlayerId &&
+		m.Fullname == c.Fullname &&
+		m.Active == c.Active &&
+		m.Currency.equalWire(c.Currency) &&
+		slices.EqualFunc(m.Items, c.Items, func(x, y *Item) bool { return x.equalWire(y) }) &&
+		m.Owner == c.Owner &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_TradeSide = wire.NewType()
 
 func (m *TradeSide) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -811,6 +892,11 @@ func (m *TradeSide) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *TradeSide) EqualWire(other proto.Message) bool {
+	c, ok := other.(*TradeSide)
+	return ok && m.equalWire(c)
 }
 
 func (m *TradeSide) mergeWire(h *wire.Heap, s string, o wire.Mode) *TradeSide {
@@ -899,6 +985,16 @@ func (m *TradeSide) copyWire(h *wire.Heap, o wire.Mode) *TradeSide {
 	return c
 }
 
+func (m *TradeSide) equalWire(c *TradeSide) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.CharacterId == c.CharacterId &&
+		m.Currency.equalWire(c.Currency) &&
+		slices.EqualFunc(m.Items, c.Items, func(x, y *Item) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Offer = wire.NewType()
 
 func (m *Offer) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -983,6 +1079,11 @@ func (m *Offer) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Offer) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Offer)
+	return ok && m.equalWire(c)
 }
 
 func (m *Offer) mergeWire(h *wire.Heap, s string, o wire.Mode) *Offer {
@@ -1085,6 +1186,18 @@ func (m *Offer) copyWire(h *wire.Heap, o wire.Mode) *Offer {
 	return c
 }
 
+func (m *Offer) equalWire(c *Offer) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Sender == c.Sender &&
+		m.Recipient == c.Recipient &&
+		m.Lhs.equalWire(c.Lhs) &&
+		m.Rhs.equalWire(c.Rhs) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Funds = wire.NewType()
 
 func (m *Funds) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1145,6 +1258,11 @@ func (m *Funds) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Funds) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Funds)
+	return ok && m.equalWire(c)
 }
 
 func (m *Funds) mergeWire(h *wire.Heap, s string, o wire.Mode) *Funds {
@@ -1221,6 +1339,15 @@ func (m *Funds) copyWire(h *wire.Heap, o wire.Mode) *Funds {
 	return c
 }
 
+func (m *Funds) equalWire(c *Funds) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Currency.equalWire(c.Currency) &&
+		slices.EqualFunc(m.Items, c.Items, func(x, y *Item) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_CharacterSummary = wire.NewType()
 
 func (m *CharacterSummary) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1279,6 +1406,11 @@ func (m *CharacterSummary) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *CharacterSummary) EqualWire(other proto.Message) bool {
+	c, ok := other.(*CharacterSummary)
+	return ok && m.equalWire(c)
 }
 
 func (m *CharacterSummary) mergeWire(h *wire.Heap, s string, o wire.Mode) *CharacterSummary {
@@ -1342,6 +1474,16 @@ func (m *CharacterSummary) copyWire(h *wire.Heap, o wire.Mode) *CharacterSummary
 		}
 	}
 	return c
+}
+
+func (m *CharacterSummary) equalWire(c *CharacterSummary) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Fullname == c.Fullname &&
+		m.Active == c.Active &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_PlayerView = wire.NewType()
@@ -1430,6 +1572,11 @@ func (m *PlayerView) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *PlayerView) EqualWire(other proto.Message) bool {
+	c, ok := other.(*PlayerView)
+	return ok && m.equalWire(c)
 }
 
 func (m *PlayerView) mergeWire(h *wire.Heap, s string, o wire.Mode) *PlayerView {
@@ -1546,6 +1693,19 @@ func (m *PlayerView) copyWire(h *wire.Heap, o wire.Mode) *PlayerView {
 	return c
 }
 
+func (m *PlayerView) equalWire(c *PlayerView) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Username == c.Username &&
+		m.Active == c.Active &&
+		m.LimitsId == c.LimitsId &&
+		slices.EqualFunc(m.Characters, c.Characters, func(x, y *CharacterSummary) bool { return x.equalWire(y) }) &&
+		m.Owner == c.Owner &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Capacity = wire.NewType()
 
 func (m *Capacity) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1590,6 +1750,11 @@ func (m *Capacity) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Capacity) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Capacity)
+	return ok && m.equalWire(c)
+}
+
 func (m *Capacity) mergeWire(h *wire.Heap, s string, o wire.Mode) *Capacity {
 	if m == nil {
 		if m = (*Capacity)(h.Take(wireType_Capacity, unsafe.Sizeof(*m))); m == nil {
@@ -1627,6 +1792,14 @@ func (m *Capacity) copyWire(h *wire.Heap, o wire.Mode) *Capacity {
 		h.Count(11)
 	}
 	return c
+}
+
+func (m *Capacity) equalWire(c *Capacity) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.MaxCharacters == c.MaxCharacters &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Owner = wire.NewType()
@@ -1675,6 +1848,11 @@ func (m *Owner) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Owner) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Owner)
+	return ok && m.equalWire(c)
+}
+
 func (m *Owner) mergeWire(h *wire.Heap, s string, o wire.Mode) *Owner {
 	if m == nil {
 		if m = (*Owner)(h.Take(wireType_Owner, unsafe.Sizeof(*m))); m == nil {
@@ -1715,4 +1893,12 @@ func (m *Owner) copyWire(h *wire.Heap, o wire.Mode) *Owner {
 		}
 	}
 	return c
+}
+
+func (m *Owner) equalWire(c *Owner) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Name == c.Name &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

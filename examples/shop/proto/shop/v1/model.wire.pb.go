@@ -7,6 +7,7 @@ import (
 	wire "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 	proto "google.golang.org/protobuf/proto"
+	slices "slices"
 	unsafe "unsafe"
 )
 
@@ -74,6 +75,11 @@ func (m *Product) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Product) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Product)
+	return ok && m.equalWire(c)
 }
 
 func (m *Product) mergeWire(h *wire.Heap, s string, o wire.Mode) *Product {
@@ -148,6 +154,17 @@ func (m *Product) copyWire(h *wire.Heap, o wire.Mode) *Product {
 	return c
 }
 
+func (m *Product) equalWire(c *Product) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Name == c.Name &&
+		m.Price == c.Price &&
+		m.Stock == c.Stock &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Item = wire.NewType()
 
 func (m *Item) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -212,6 +229,11 @@ func (m *Item) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Item) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Item)
+	return ok && m.equalWire(c)
 }
 
 func (m *Item) mergeWire(h *wire.Heap, s string, o wire.Mode) *Item {
@@ -286,6 +308,17 @@ func (m *Item) copyWire(h *wire.Heap, o wire.Mode) *Item {
 	return c
 }
 
+func (m *Item) equalWire(c *Item) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.ProductId == c.ProductId &&
+		m.Name == c.Name &&
+		m.Price == c.Price &&
+		m.Quantity == c.Quantity &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Cart = wire.NewType()
 
 func (m *Cart) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -350,6 +383,11 @@ func (m *Cart) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Cart) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Cart)
+	return ok && m.equalWire(c)
 }
 
 func (m *Cart) mergeWire(h *wire.Heap, s string, o wire.Mode) *Cart {
@@ -431,6 +469,16 @@ func (m *Cart) copyWire(h *wire.Heap, o wire.Mode) *Cart {
 		c.Items = list
 	}
 	return c
+}
+
+func (m *Cart) equalWire(c *Cart) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		slices.EqualFunc(m.Items, c.Items, func(x, y *Item) bool { return x.equalWire(y) }) &&
+		m.Customer == c.Customer &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Order = wire.NewType()
@@ -539,6 +587,11 @@ func (m *Order) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Order) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Order)
+	return ok && m.equalWire(c)
 }
 
 func (m *Order) mergeWire(h *wire.Heap, s string, o wire.Mode) *Order {
@@ -685,6 +738,22 @@ func (m *Order) copyWire(h *wire.Heap, o wire.Mode) *Order {
 	return c
 }
 
+func (m *Order) equalWire(c *Order) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Email == c.Email &&
+		slices.EqualFunc(m.Items, c.Items, func(x, y *Item) bool { return x.equalWire(y) }) &&
+		m.Total == c.Total &&
+		m.Status == c.Status &&
+		m.PaymentId == c.PaymentId &&
+		m.PaymentState == c.PaymentState &&
+		m.CartId == c.CartId &&
+		m.Customer == c.Customer &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Card = wire.NewType()
 
 func (m *Card) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -731,6 +800,11 @@ func (m *Card) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Card) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Card)
+	return ok && m.equalWire(c)
+}
+
 func (m *Card) mergeWire(h *wire.Heap, s string, o wire.Mode) *Card {
 	if m == nil {
 		if m = (*Card)(h.Take(wireType_Card, unsafe.Sizeof(*m))); m == nil {
@@ -771,6 +845,14 @@ func (m *Card) copyWire(h *wire.Heap, o wire.Mode) *Card {
 		}
 	}
 	return c
+}
+
+func (m *Card) equalWire(c *Card) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Token == c.Token &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Payment = wire.NewType()
@@ -837,6 +919,11 @@ func (m *Payment) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Payment) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Payment)
+	return ok && m.equalWire(c)
 }
 
 func (m *Payment) mergeWire(h *wire.Heap, s string, o wire.Mode) *Payment {
@@ -911,6 +998,17 @@ func (m *Payment) copyWire(h *wire.Heap, o wire.Mode) *Payment {
 	return c
 }
 
+func (m *Payment) equalWire(c *Payment) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.State == c.State &&
+		m.OrderId == c.OrderId &&
+		m.Amount == c.Amount &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Report = wire.NewType()
 
 func (m *Report) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -967,6 +1065,11 @@ func (m *Report) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Report) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Report)
+	return ok && m.equalWire(c)
 }
 
 func (m *Report) mergeWire(h *wire.Heap, s string, o wire.Mode) *Report {
@@ -1027,4 +1130,14 @@ func (m *Report) copyWire(h *wire.Heap, o wire.Mode) *Report {
 		}
 	}
 	return c
+}
+
+func (m *Report) equalWire(c *Report) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Orders == c.Orders &&
+		m.Revenue == c.Revenue &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

@@ -60,6 +60,11 @@ func (m *CreateProductRequest) CopyWire(h *wire.Heap, check bool) proto.Message 
 	return nil
 }
 
+func (m *CreateProductRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*CreateProductRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *CreateProductRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *CreateProductRequest {
 	if m == nil {
 		if m = (*CreateProductRequest)(h.Take(wireType_CreateProductRequest, unsafe.Sizeof(*m))); m == nil {
@@ -105,6 +110,14 @@ func (m *CreateProductRequest) copyWire(h *wire.Heap, o wire.Mode) *CreateProduc
 		}
 	}
 	return c
+}
+
+func (m *CreateProductRequest) equalWire(c *CreateProductRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Product.equalWire(c.Product) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_RestockRequest = wire.NewType()
@@ -159,6 +172,11 @@ func (m *RestockRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *RestockRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*RestockRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *RestockRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *RestockRequest {
 	if m == nil {
 		if m = (*RestockRequest)(h.Take(wireType_RestockRequest, unsafe.Sizeof(*m))); m == nil {
@@ -210,6 +228,15 @@ func (m *RestockRequest) copyWire(h *wire.Heap, o wire.Mode) *RestockRequest {
 	return c
 }
 
+func (m *RestockRequest) equalWire(c *RestockRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Quantity == c.Quantity &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_CreateCartRequest = wire.NewType()
 
 func (m *CreateCartRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -256,6 +283,11 @@ func (m *CreateCartRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *CreateCartRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*CreateCartRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *CreateCartRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *CreateCartRequest {
 	if m == nil {
 		if m = (*CreateCartRequest)(h.Take(wireType_CreateCartRequest, unsafe.Sizeof(*m))); m == nil {
@@ -296,6 +328,14 @@ func (m *CreateCartRequest) copyWire(h *wire.Heap, o wire.Mode) *CreateCartReque
 		}
 	}
 	return c
+}
+
+func (m *CreateCartRequest) equalWire(c *CreateCartRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_PutItemRequest = wire.NewType()
@@ -356,6 +396,11 @@ func (m *PutItemRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *PutItemRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*PutItemRequest)
+	return ok && m.equalWire(c)
 }
 
 func (m *PutItemRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *PutItemRequest {
@@ -421,6 +466,16 @@ func (m *PutItemRequest) copyWire(h *wire.Heap, o wire.Mode) *PutItemRequest {
 	return c
 }
 
+func (m *PutItemRequest) equalWire(c *PutItemRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.CartId == c.CartId &&
+		m.ProductId == c.ProductId &&
+		m.Quantity == c.Quantity &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_CheckoutRequest = wire.NewType()
 
 func (m *CheckoutRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -481,6 +536,11 @@ func (m *CheckoutRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *CheckoutRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*CheckoutRequest)
+	return ok && m.equalWire(c)
 }
 
 func (m *CheckoutRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *CheckoutRequest {
@@ -549,6 +609,16 @@ func (m *CheckoutRequest) copyWire(h *wire.Heap, o wire.Mode) *CheckoutRequest {
 	return c
 }
 
+func (m *CheckoutRequest) equalWire(c *CheckoutRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.CartId == c.CartId &&
+		m.Email == c.Email &&
+		m.Card == c.Card &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_ReadOrderRequest = wire.NewType()
 
 func (m *ReadOrderRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -595,6 +665,11 @@ func (m *ReadOrderRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *ReadOrderRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*ReadOrderRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *ReadOrderRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *ReadOrderRequest {
 	if m == nil {
 		if m = (*ReadOrderRequest)(h.Take(wireType_ReadOrderRequest, unsafe.Sizeof(*m))); m == nil {
@@ -635,6 +710,14 @@ func (m *ReadOrderRequest) copyWire(h *wire.Heap, o wire.Mode) *ReadOrderRequest
 		}
 	}
 	return c
+}
+
+func (m *ReadOrderRequest) equalWire(c *ReadOrderRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_MakeReportRequest = wire.NewType()
@@ -687,6 +770,11 @@ func (m *MakeReportRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *MakeReportRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*MakeReportRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *MakeReportRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *MakeReportRequest {
 	if m == nil {
 		if m = (*MakeReportRequest)(h.Take(wireType_MakeReportRequest, unsafe.Sizeof(*m))); m == nil {
@@ -732,4 +820,12 @@ func (m *MakeReportRequest) copyWire(h *wire.Heap, o wire.Mode) *MakeReportReque
 		}
 	}
 	return c
+}
+
+func (m *MakeReportRequest) equalWire(c *MakeReportRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return wire.EqualTimestamp(m.At, c.At) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

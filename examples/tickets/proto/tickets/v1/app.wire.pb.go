@@ -65,6 +65,11 @@ func (m *Show) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Show) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Show)
+	return ok && m.equalWire(c)
+}
+
 func (m *Show) mergeWire(h *wire.Heap, s string, o wire.Mode) *Show {
 	if m == nil {
 		if m = (*Show)(h.Take(wireType_Show, unsafe.Sizeof(*m))); m == nil {
@@ -117,6 +122,15 @@ func (m *Show) copyWire(h *wire.Heap, o wire.Mode) *Show {
 		}
 	}
 	return c
+}
+
+func (m *Show) equalWire(c *Show) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Title == c.Title &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Seat = wire.NewType()
@@ -211,6 +225,11 @@ func (m *Seat) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Seat) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Seat)
+	return ok && m.equalWire(c)
 }
 
 func (m *Seat) mergeWire(h *wire.Heap, s string, o wire.Mode) *Seat {
@@ -326,6 +345,20 @@ func (m *Seat) copyWire(h *wire.Heap, o wire.Mode) *Seat {
 	return c
 }
 
+func (m *Seat) equalWire(c *Seat) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.ShowId == c.ShowId &&
+		m.Price == c.Price &&
+		m.State == c.State &&
+		m.Holder == c.Holder &&
+		m.PaymentId == c.PaymentId &&
+		wire.EqualTimestamp(m.HeldUntil, c.HeldUntil) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Customer = wire.NewType()
 
 func (m *Customer) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -372,6 +405,11 @@ func (m *Customer) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Customer) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Customer)
+	return ok && m.equalWire(c)
+}
+
 func (m *Customer) mergeWire(h *wire.Heap, s string, o wire.Mode) *Customer {
 	if m == nil {
 		if m = (*Customer)(h.Take(wireType_Customer, unsafe.Sizeof(*m))); m == nil {
@@ -412,6 +450,14 @@ func (m *Customer) copyWire(h *wire.Heap, o wire.Mode) *Customer {
 		}
 	}
 	return c
+}
+
+func (m *Customer) equalWire(c *Customer) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Name == c.Name &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Card = wire.NewType()
@@ -460,6 +506,11 @@ func (m *Card) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Card) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Card)
+	return ok && m.equalWire(c)
+}
+
 func (m *Card) mergeWire(h *wire.Heap, s string, o wire.Mode) *Card {
 	if m == nil {
 		if m = (*Card)(h.Take(wireType_Card, unsafe.Sizeof(*m))); m == nil {
@@ -500,6 +551,14 @@ func (m *Card) copyWire(h *wire.Heap, o wire.Mode) *Card {
 		}
 	}
 	return c
+}
+
+func (m *Card) equalWire(c *Card) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Token == c.Token &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Payment = wire.NewType()
@@ -548,6 +607,11 @@ func (m *Payment) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Payment) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Payment)
+	return ok && m.equalWire(c)
+}
+
 func (m *Payment) mergeWire(h *wire.Heap, s string, o wire.Mode) *Payment {
 	if m == nil {
 		if m = (*Payment)(h.Take(wireType_Payment, unsafe.Sizeof(*m))); m == nil {
@@ -588,6 +652,14 @@ func (m *Payment) copyWire(h *wire.Heap, o wire.Mode) *Payment {
 		}
 	}
 	return c
+}
+
+func (m *Payment) equalWire(c *Payment) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_SeatSold = wire.NewType()
@@ -634,6 +706,11 @@ func (m *SeatSold) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *SeatSold) EqualWire(other proto.Message) bool {
+	c, ok := other.(*SeatSold)
+	return ok && m.equalWire(c)
+}
+
 func (m *SeatSold) mergeWire(h *wire.Heap, s string, o wire.Mode) *SeatSold {
 	if m == nil {
 		if m = (*SeatSold)(h.Take(wireType_SeatSold, unsafe.Sizeof(*m))); m == nil {
@@ -671,6 +748,14 @@ func (m *SeatSold) copyWire(h *wire.Heap, o wire.Mode) *SeatSold {
 		h.Count(11)
 	}
 	return c
+}
+
+func (m *SeatSold) equalWire(c *SeatSold) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Price == c.Price &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_AddShowRequest = wire.NewType()
@@ -733,6 +818,11 @@ func (m *AddShowRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *AddShowRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*AddShowRequest)
+	return ok && m.equalWire(c)
 }
 
 func (m *AddShowRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *AddShowRequest {
@@ -809,6 +899,15 @@ func (m *AddShowRequest) copyWire(h *wire.Heap, o wire.Mode) *AddShowRequest {
 	return c
 }
 
+func (m *AddShowRequest) equalWire(c *AddShowRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Show.equalWire(c.Show) &&
+		slices.EqualFunc(m.Seats, c.Seats, func(x, y *Seat) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_SeatRequest = wire.NewType()
 
 func (m *SeatRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -855,6 +954,11 @@ func (m *SeatRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *SeatRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*SeatRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *SeatRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *SeatRequest {
 	if m == nil {
 		if m = (*SeatRequest)(h.Take(wireType_SeatRequest, unsafe.Sizeof(*m))); m == nil {
@@ -895,6 +999,14 @@ func (m *SeatRequest) copyWire(h *wire.Heap, o wire.Mode) *SeatRequest {
 		}
 	}
 	return c
+}
+
+func (m *SeatRequest) equalWire(c *SeatRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_ReserveRequest = wire.NewType()
@@ -949,6 +1061,11 @@ func (m *ReserveRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *ReserveRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*ReserveRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *ReserveRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *ReserveRequest {
 	if m == nil {
 		if m = (*ReserveRequest)(h.Take(wireType_ReserveRequest, unsafe.Sizeof(*m))); m == nil {
@@ -1000,6 +1117,15 @@ func (m *ReserveRequest) copyWire(h *wire.Heap, o wire.Mode) *ReserveRequest {
 	return c
 }
 
+func (m *ReserveRequest) equalWire(c *ReserveRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.ShowId == c.ShowId &&
+		m.Count == c.Count &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Reservation = wire.NewType()
 
 func (m *Reservation) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1044,6 +1170,11 @@ func (m *Reservation) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Reservation) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Reservation)
+	return ok && m.equalWire(c)
 }
 
 func (m *Reservation) mergeWire(h *wire.Heap, s string, o wire.Mode) *Reservation {
@@ -1097,6 +1228,14 @@ func (m *Reservation) copyWire(h *wire.Heap, o wire.Mode) *Reservation {
 		c.SeatIds = list
 	}
 	return c
+}
+
+func (m *Reservation) equalWire(c *Reservation) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.Equal(m.SeatIds, c.SeatIds) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_BuyRequest = wire.NewType()
@@ -1153,6 +1292,11 @@ func (m *BuyRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *BuyRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*BuyRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *BuyRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *BuyRequest {
 	if m == nil {
 		if m = (*BuyRequest)(h.Take(wireType_BuyRequest, unsafe.Sizeof(*m))); m == nil {
@@ -1207,6 +1351,15 @@ func (m *BuyRequest) copyWire(h *wire.Heap, o wire.Mode) *BuyRequest {
 	return c
 }
 
+func (m *BuyRequest) equalWire(c *BuyRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.SeatId == c.SeatId &&
+		m.Card == c.Card &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_AvailabilityRequest = wire.NewType()
 
 func (m *AvailabilityRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1253,6 +1406,11 @@ func (m *AvailabilityRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *AvailabilityRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*AvailabilityRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *AvailabilityRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *AvailabilityRequest {
 	if m == nil {
 		if m = (*AvailabilityRequest)(h.Take(wireType_AvailabilityRequest, unsafe.Sizeof(*m))); m == nil {
@@ -1293,6 +1451,14 @@ func (m *AvailabilityRequest) copyWire(h *wire.Heap, o wire.Mode) *AvailabilityR
 		}
 	}
 	return c
+}
+
+func (m *AvailabilityRequest) equalWire(c *AvailabilityRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.ShowId == c.ShowId &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Offer = wire.NewType()
@@ -1347,6 +1513,11 @@ func (m *Offer) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Offer) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Offer)
+	return ok && m.equalWire(c)
+}
+
 func (m *Offer) mergeWire(h *wire.Heap, s string, o wire.Mode) *Offer {
 	if m == nil {
 		if m = (*Offer)(h.Take(wireType_Offer, unsafe.Sizeof(*m))); m == nil {
@@ -1398,6 +1569,15 @@ func (m *Offer) copyWire(h *wire.Heap, o wire.Mode) *Offer {
 	return c
 }
 
+func (m *Offer) equalWire(c *Offer) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Title == c.Title &&
+		m.FreeSeats == c.FreeSeats &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_ReportRequest = wire.NewType()
 
 func (m *ReportRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1444,6 +1624,11 @@ func (m *ReportRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *ReportRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*ReportRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *ReportRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *ReportRequest {
 	if m == nil {
 		if m = (*ReportRequest)(h.Take(wireType_ReportRequest, unsafe.Sizeof(*m))); m == nil {
@@ -1484,6 +1669,14 @@ func (m *ReportRequest) copyWire(h *wire.Heap, o wire.Mode) *ReportRequest {
 		}
 	}
 	return c
+}
+
+func (m *ReportRequest) equalWire(c *ReportRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.ShowId == c.ShowId &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Sales = wire.NewType()
@@ -1538,6 +1731,11 @@ func (m *Sales) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Sales) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Sales)
+	return ok && m.equalWire(c)
+}
+
 func (m *Sales) mergeWire(h *wire.Heap, s string, o wire.Mode) *Sales {
 	if m == nil {
 		if m = (*Sales)(h.Take(wireType_Sales, unsafe.Sizeof(*m))); m == nil {
@@ -1587,4 +1785,13 @@ func (m *Sales) copyWire(h *wire.Heap, o wire.Mode) *Sales {
 		}
 	}
 	return c
+}
+
+func (m *Sales) equalWire(c *Sales) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Title == c.Title &&
+		m.Total == c.Total &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

@@ -120,6 +120,11 @@ func (m *Warehouse) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Warehouse) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Warehouse)
+	return ok && m.equalWire(c)
+}
+
 func (m *Warehouse) mergeWire(h *wire.Heap, s string, o wire.Mode) *Warehouse {
 	if m == nil {
 		if m = (*Warehouse)(h.Take(wireType_Warehouse, unsafe.Sizeof(*m))); m == nil {
@@ -141,83 +146,75 @@ func (m *Warehouse) mergeWire(h *wire.Heap, s string, o wire.Mode) *Warehouse {
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x12 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.WName, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.WName, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.WName = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x1a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.WStreet_1, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.WStreet_1, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.WStreet_1 = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x22 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.WStreet_2, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.WStreet_2, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.WStreet_2 = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x2a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.WCity, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.WCity, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.WCity = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x32 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.WState, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.WState, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.WState = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x3a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.WZip, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.WZip, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.WZip = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x42 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.WTax, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.WTax, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.WTax = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x4a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.WYtd, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.WYtd, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.WYtd = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 	}
@@ -296,6 +293,22 @@ func (m *Warehouse) copyWire(h *wire.Heap, o wire.Mode) *Warehouse {
 		c.WYtd = wire.NewString(h, e)
 	}
 	return c
+}
+
+func (m *Warehouse) equalWire(c *Warehouse) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.WId == c.WId &&
+		wire.SameOptional(m.WName, c.WName) &&
+		wire.SameOptional(m.WStreet_1, c.WStreet_1) &&
+		wire.SameOptional(m.WStreet_2, c.WStreet_2) &&
+		wire.SameOptional(m.WCity, c.WCity) &&
+		wire.SameOptional(m.WState, c.WState) &&
+		wire.SameOptional(m.WZip, c.WZip) &&
+		wire.SameOptional(m.WTax, c.WTax) &&
+		wire.SameOptional(m.WYtd, c.WYtd) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_District = wire.NewType()
@@ -414,6 +427,11 @@ func (m *District) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *District) EqualWire(other proto.Message) bool {
+	c, ok := other.(*District)
+	return ok && m.equalWire(c)
+}
+
 func (m *District) mergeWire(h *wire.Heap, s string, o wire.Mode) *District {
 	if m == nil {
 		if m = (*District)(h.Take(wireType_District, unsafe.Sizeof(*m))); m == nil {
@@ -435,83 +453,75 @@ func (m *District) mergeWire(h *wire.Heap, s string, o wire.Mode) *District {
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x12 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.DName, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.DName, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.DName = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x1a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.DStreet_1, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.DStreet_1, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.DStreet_1 = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x22 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.DStreet_2, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.DStreet_2, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.DStreet_2 = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x2a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.DCity, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.DCity, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.DCity = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x32 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.DState, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.DState, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.DState = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x3a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.DZip, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.DZip, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.DZip = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x42 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.DTax, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.DTax, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.DTax = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x4a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.DYtd, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.DYtd, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.DYtd = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x50 {
@@ -604,6 +614,23 @@ func (m *District) copyWire(h *wire.Heap, o wire.Mode) *District {
 		c.DNextOId = wire.NewNumber(h, e)
 	}
 	return c
+}
+
+func (m *District) equalWire(c *District) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		wire.SameOptional(m.DName, c.DName) &&
+		wire.SameOptional(m.DStreet_1, c.DStreet_1) &&
+		wire.SameOptional(m.DStreet_2, c.DStreet_2) &&
+		wire.SameOptional(m.DCity, c.DCity) &&
+		wire.SameOptional(m.DState, c.DState) &&
+		wire.SameOptional(m.DZip, c.DZip) &&
+		wire.SameOptional(m.DTax, c.DTax) &&
+		wire.SameOptional(m.DYtd, c.DYtd) &&
+		wire.SameOptional(m.DNextOId, c.DNextOId) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Customer = wire.NewType()
@@ -796,6 +823,11 @@ func (m *Customer) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Customer) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Customer)
+	return ok && m.equalWire(c)
+}
+
 func (m *Customer) mergeWire(h *wire.Heap, s string, o wire.Mode) *Customer {
 	if m == nil {
 		if m = (*Customer)(h.Take(wireType_Customer, unsafe.Sizeof(*m))); m == nil {
@@ -817,93 +849,84 @@ func (m *Customer) mergeWire(h *wire.Heap, s string, o wire.Mode) *Customer {
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x12 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.CFirst, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.CFirst, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.CFirst = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x1a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.CMiddle, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.CMiddle, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.CMiddle = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x22 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.CLast, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.CLast, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.CLast = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x2a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.CStreet_1, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.CStreet_1, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.CStreet_1 = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x32 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.CStreet_2, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.CStreet_2, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.CStreet_2 = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x3a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.CCity, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.CCity, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.CCity = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x42 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.CState, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.CState, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.CState = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x4a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.CZip, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.CZip, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.CZip = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x52 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.CPhone, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.CPhone, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.CPhone = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x5a {
@@ -919,49 +942,43 @@ func (m *Customer) mergeWire(h *wire.Heap, s string, o wire.Mode) *Customer {
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x62 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.CCredit, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.CCredit, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.CCredit = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x6a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.CCreditLim, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.CCreditLim, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.CCreditLim = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x72 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.CDiscount, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.CDiscount, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.CDiscount = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x7a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.CBalance, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.CBalance, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.CBalance = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if t == 0x0182 {
-			var e string
-			e, i = h.ReadText(s, i+2, o)
-			m.CYtdPayment = wire.NewString(h, e)
+			m.CYtdPayment, i = h.ReadOptionalText(s, i+2, o)
 			t = wire.Peek(s, i)
 		}
 		if t == 0x0188 {
@@ -979,9 +996,7 @@ func (m *Customer) mergeWire(h *wire.Heap, s string, o wire.Mode) *Customer {
 			t = wire.Peek(s, i)
 		}
 		if t == 0x019a {
-			var e string
-			e, i = h.ReadText(s, i+2, o)
-			m.CData = wire.NewString(h, e)
+			m.CData, i = h.ReadOptionalText(s, i+2, o)
 			t = wire.Peek(s, i)
 		}
 	}
@@ -1124,6 +1139,32 @@ func (m *Customer) copyWire(h *wire.Heap, o wire.Mode) *Customer {
 	return c
 }
 
+func (m *Customer) equalWire(c *Customer) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		wire.SameOptional(m.CFirst, c.CFirst) &&
+		wire.SameOptional(m.CMiddle, c.CMiddle) &&
+		wire.SameOptional(m.CLast, c.CLast) &&
+		wire.SameOptional(m.CStreet_1, c.CStreet_1) &&
+		wire.SameOptional(m.CStreet_2, c.CStreet_2) &&
+		wire.SameOptional(m.CCity, c.CCity) &&
+		wire.SameOptional(m.CState, c.CState) &&
+		wire.SameOptional(m.CZip, c.CZip) &&
+		wire.SameOptional(m.CPhone, c.CPhone) &&
+		wire.EqualTimestamp(m.CSince, c.CSince) &&
+		wire.SameOptional(m.CCredit, c.CCredit) &&
+		wire.SameOptional(m.CCreditLim, c.CCreditLim) &&
+		wire.SameOptional(m.CDiscount, c.CDiscount) &&
+		wire.SameOptional(m.CBalance, c.CBalance) &&
+		wire.SameOptional(m.CYtdPayment, c.CYtdPayment) &&
+		wire.SameOptional(m.CPaymentCnt, c.CPaymentCnt) &&
+		wire.SameOptional(m.CDeliveryCnt, c.CDeliveryCnt) &&
+		wire.SameOptional(m.CData, c.CData) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_History = wire.NewType()
 
 func (m *History) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1222,6 +1263,11 @@ func (m *History) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *History) EqualWire(other proto.Message) bool {
+	c, ok := other.(*History)
+	return ok && m.equalWire(c)
+}
+
 func (m *History) mergeWire(h *wire.Heap, s string, o wire.Mode) *History {
 	if m == nil {
 		if m = (*History)(h.Take(wireType_History, unsafe.Sizeof(*m))); m == nil {
@@ -1287,23 +1333,21 @@ func (m *History) mergeWire(h *wire.Heap, s string, o wire.Mode) *History {
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x3a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.HAmount, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.HAmount, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.HAmount = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x42 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.HData, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.HData, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.HData = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 	}
@@ -1349,6 +1393,21 @@ func (m *History) copyWire(h *wire.Heap, o wire.Mode) *History {
 		c.HData = wire.NewString(h, e)
 	}
 	return c
+}
+
+func (m *History) equalWire(c *History) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.HCId == c.HCId &&
+		m.HCDId == c.HCDId &&
+		m.HCWId == c.HCWId &&
+		m.HDId == c.HDId &&
+		wire.EqualTimestamp(m.HDate, c.HDate) &&
+		wire.SameOptional(m.HAmount, c.HAmount) &&
+		wire.SameOptional(m.HData, c.HData) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Order = wire.NewType()
@@ -1431,6 +1490,11 @@ func (m *Order) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Order) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Order)
+	return ok && m.equalWire(c)
 }
 
 func (m *Order) mergeWire(h *wire.Heap, s string, o wire.Mode) *Order {
@@ -1548,6 +1612,19 @@ func (m *Order) copyWire(h *wire.Heap, o wire.Mode) *Order {
 	return c
 }
 
+func (m *Order) equalWire(c *Order) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		wire.SameOptional(m.OCId, c.OCId) &&
+		wire.EqualTimestamp(m.OEntryD, c.OEntryD) &&
+		wire.SameOptional(m.OCarrierId, c.OCarrierId) &&
+		wire.SameOptional(m.OOlCnt, c.OOlCnt) &&
+		wire.SameOptional(m.OAllLocal, c.OAllLocal) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_NewOrderRow = wire.NewType()
 
 func (m *NewOrderRow) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1594,6 +1671,11 @@ func (m *NewOrderRow) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *NewOrderRow) EqualWire(other proto.Message) bool {
+	c, ok := other.(*NewOrderRow)
+	return ok && m.equalWire(c)
+}
+
 func (m *NewOrderRow) mergeWire(h *wire.Heap, s string, o wire.Mode) *NewOrderRow {
 	if m == nil {
 		if m = (*NewOrderRow)(h.Take(wireType_NewOrderRow, unsafe.Sizeof(*m))); m == nil {
@@ -1634,6 +1716,14 @@ func (m *NewOrderRow) copyWire(h *wire.Heap, o wire.Mode) *NewOrderRow {
 		}
 	}
 	return c
+}
+
+func (m *NewOrderRow) equalWire(c *NewOrderRow) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_OrderLine = wire.NewType()
@@ -1728,6 +1818,11 @@ func (m *OrderLine) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *OrderLine) EqualWire(other proto.Message) bool {
+	c, ok := other.(*OrderLine)
+	return ok && m.equalWire(c)
+}
+
 func (m *OrderLine) mergeWire(h *wire.Heap, s string, o wire.Mode) *OrderLine {
 	if m == nil {
 		if m = (*OrderLine)(h.Take(wireType_OrderLine, unsafe.Sizeof(*m))); m == nil {
@@ -1789,23 +1884,21 @@ func (m *OrderLine) mergeWire(h *wire.Heap, s string, o wire.Mode) *OrderLine {
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x32 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.OlAmount, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.OlAmount, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.OlAmount = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x3a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.OlDistInfo, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.OlDistInfo, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.OlDistInfo = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 	}
@@ -1856,6 +1949,20 @@ func (m *OrderLine) copyWire(h *wire.Heap, o wire.Mode) *OrderLine {
 		c.OlDistInfo = wire.NewString(h, e)
 	}
 	return c
+}
+
+func (m *OrderLine) equalWire(c *OrderLine) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.OlIId == c.OlIId &&
+		wire.SameOptional(m.OlSupplyWId, c.OlSupplyWId) &&
+		wire.EqualTimestamp(m.OlDeliveryD, c.OlDeliveryD) &&
+		wire.SameOptional(m.OlQuantity, c.OlQuantity) &&
+		wire.SameOptional(m.OlAmount, c.OlAmount) &&
+		wire.SameOptional(m.OlDistInfo, c.OlDistInfo) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Item = wire.NewType()
@@ -1934,6 +2041,11 @@ func (m *Item) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Item) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Item)
+	return ok && m.equalWire(c)
+}
+
 func (m *Item) mergeWire(h *wire.Heap, s string, o wire.Mode) *Item {
 	if m == nil {
 		if m = (*Item)(h.Take(wireType_Item, unsafe.Sizeof(*m))); m == nil {
@@ -1965,33 +2077,30 @@ func (m *Item) mergeWire(h *wire.Heap, s string, o wire.Mode) *Item {
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x1a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.IName, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.IName, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.IName = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x22 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.IPrice, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.IPrice, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.IPrice = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x2a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.IData, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.IData, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.IData = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 	}
@@ -2039,6 +2148,18 @@ func (m *Item) copyWire(h *wire.Heap, o wire.Mode) *Item {
 		c.IData = wire.NewString(h, e)
 	}
 	return c
+}
+
+func (m *Item) equalWire(c *Item) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.IId == c.IId &&
+		wire.SameOptional(m.IImId, c.IImId) &&
+		wire.SameOptional(m.IName, c.IName) &&
+		wire.SameOptional(m.IPrice, c.IPrice) &&
+		wire.SameOptional(m.IData, c.IData) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Stock = wire.NewType()
@@ -2199,6 +2320,11 @@ func (m *Stock) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Stock) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Stock)
+	return ok && m.equalWire(c)
+}
+
 func (m *Stock) mergeWire(h *wire.Heap, s string, o wire.Mode) *Stock {
 	if m == nil {
 		if m = (*Stock)(h.Take(wireType_Stock, unsafe.Sizeof(*m))); m == nil {
@@ -2230,103 +2356,93 @@ func (m *Stock) mergeWire(h *wire.Heap, s string, o wire.Mode) *Stock {
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x1a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.SDist_01, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.SDist_01, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.SDist_01 = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x22 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.SDist_02, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.SDist_02, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.SDist_02 = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x2a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.SDist_03, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.SDist_03, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.SDist_03 = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x32 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.SDist_04, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.SDist_04, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.SDist_04 = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x3a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.SDist_05, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.SDist_05, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.SDist_05 = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x42 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.SDist_06, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.SDist_06, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.SDist_06 = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x4a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.SDist_07, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.SDist_07, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.SDist_07 = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x52 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.SDist_08, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.SDist_08, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.SDist_08 = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x5a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.SDist_09, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.SDist_09, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.SDist_09 = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x62 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.SDist_10, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.SDist_10, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.SDist_10 = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x68 {
@@ -2360,9 +2476,7 @@ func (m *Stock) mergeWire(h *wire.Heap, s string, o wire.Mode) *Stock {
 			t = wire.Peek(s, i)
 		}
 		if t == 0x0182 {
-			var e string
-			e, i = h.ReadText(s, i+2, o)
-			m.SData = wire.NewString(h, e)
+			m.SData, i = h.ReadOptionalText(s, i+2, o)
 			t = wire.Peek(s, i)
 		}
 	}
@@ -2480,6 +2594,29 @@ func (m *Stock) copyWire(h *wire.Heap, o wire.Mode) *Stock {
 	return c
 }
 
+func (m *Stock) equalWire(c *Stock) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		wire.SameOptional(m.SQuantity, c.SQuantity) &&
+		wire.SameOptional(m.SDist_01, c.SDist_01) &&
+		wire.SameOptional(m.SDist_02, c.SDist_02) &&
+		wire.SameOptional(m.SDist_03, c.SDist_03) &&
+		wire.SameOptional(m.SDist_04, c.SDist_04) &&
+		wire.SameOptional(m.SDist_05, c.SDist_05) &&
+		wire.SameOptional(m.SDist_06, c.SDist_06) &&
+		wire.SameOptional(m.SDist_07, c.SDist_07) &&
+		wire.SameOptional(m.SDist_08, c.SDist_08) &&
+		wire.SameOptional(m.SDist_09, c.SDist_09) &&
+		wire.SameOptional(m.SDist_10, c.SDist_10) &&
+		wire.SameOptional(m.SYtd, c.SYtd) &&
+		wire.SameOptional(m.SOrderCnt, c.SOrderCnt) &&
+		wire.SameOptional(m.SRemoteCnt, c.SRemoteCnt) &&
+		wire.SameOptional(m.SData, c.SData) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Nothing = wire.NewType()
 
 func (m *Nothing) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -2518,6 +2655,11 @@ func (m *Nothing) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Nothing) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Nothing)
+	return ok && m.equalWire(c)
+}
+
 func (m *Nothing) mergeWire(h *wire.Heap, s string, o wire.Mode) *Nothing {
 	if m == nil {
 		if m = (*Nothing)(h.Take(wireType_Nothing, unsafe.Sizeof(*m))); m == nil {
@@ -2544,6 +2686,13 @@ func (m *Nothing) copyWire(h *wire.Heap, o wire.Mode) *Nothing {
 		h.Count(0)
 	}
 	return c
+}
+
+func (m *Nothing) equalWire(c *Nothing) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Amount = wire.NewType()
@@ -2590,6 +2739,11 @@ func (m *Amount) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Amount) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Amount)
+	return ok && m.equalWire(c)
+}
+
 func (m *Amount) mergeWire(h *wire.Heap, s string, o wire.Mode) *Amount {
 	if m == nil {
 		if m = (*Amount)(h.Take(wireType_Amount, unsafe.Sizeof(*m))); m == nil {
@@ -2627,6 +2781,14 @@ func (m *Amount) copyWire(h *wire.Heap, o wire.Mode) *Amount {
 		h.Count(11)
 	}
 	return c
+}
+
+func (m *Amount) equalWire(c *Amount) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Cents == c.Cents &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_CustomerPayment = wire.NewType()
@@ -2683,6 +2845,11 @@ func (m *CustomerPayment) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *CustomerPayment) EqualWire(other proto.Message) bool {
+	c, ok := other.(*CustomerPayment)
+	return ok && m.equalWire(c)
 }
 
 func (m *CustomerPayment) mergeWire(h *wire.Heap, s string, o wire.Mode) *CustomerPayment {
@@ -2742,6 +2909,16 @@ func (m *CustomerPayment) copyWire(h *wire.Heap, o wire.Mode) *CustomerPayment {
 	return c
 }
 
+func (m *CustomerPayment) equalWire(c *CustomerPayment) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Cents == c.Cents &&
+		m.Warehouse == c.Warehouse &&
+		m.District == c.District &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Carrier = wire.NewType()
 
 func (m *Carrier) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -2786,6 +2963,11 @@ func (m *Carrier) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Carrier) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Carrier)
+	return ok && m.equalWire(c)
+}
+
 func (m *Carrier) mergeWire(h *wire.Heap, s string, o wire.Mode) *Carrier {
 	if m == nil {
 		if m = (*Carrier)(h.Take(wireType_Carrier, unsafe.Sizeof(*m))); m == nil {
@@ -2823,6 +3005,14 @@ func (m *Carrier) copyWire(h *wire.Heap, o wire.Mode) *Carrier {
 		h.Count(11)
 	}
 	return c
+}
+
+func (m *Carrier) equalWire(c *Carrier) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Withdrawal = wire.NewType()
@@ -2881,6 +3071,11 @@ func (m *Withdrawal) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Withdrawal) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Withdrawal)
+	return ok && m.equalWire(c)
+}
+
 func (m *Withdrawal) mergeWire(h *wire.Heap, s string, o wire.Mode) *Withdrawal {
 	if m == nil {
 		if m = (*Withdrawal)(h.Take(wireType_Withdrawal, unsafe.Sizeof(*m))); m == nil {
@@ -2936,6 +3131,16 @@ func (m *Withdrawal) copyWire(h *wire.Heap, o wire.Mode) *Withdrawal {
 		h.Count(33)
 	}
 	return c
+}
+
+func (m *Withdrawal) equalWire(c *Withdrawal) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Quantity == c.Quantity &&
+		m.Warehouse == c.Warehouse &&
+		m.District == c.District &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_StockSummary = wire.NewType()
@@ -2996,6 +3201,11 @@ func (m *StockSummary) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *StockSummary) EqualWire(other proto.Message) bool {
+	c, ok := other.(*StockSummary)
+	return ok && m.equalWire(c)
+}
+
 func (m *StockSummary) mergeWire(h *wire.Heap, s string, o wire.Mode) *StockSummary {
 	if m == nil {
 		if m = (*StockSummary)(h.Take(wireType_StockSummary, unsafe.Sizeof(*m))); m == nil {
@@ -3054,4 +3264,14 @@ func (m *StockSummary) copyWire(h *wire.Heap, o wire.Mode) *StockSummary {
 		}
 	}
 	return c
+}
+
+func (m *StockSummary) equalWire(c *StockSummary) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Quantity == c.Quantity &&
+		m.DistInfo == c.DistInfo &&
+		m.Original == c.Original &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

@@ -7,6 +7,7 @@ import (
 	wire "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 	proto "google.golang.org/protobuf/proto"
+	slices "slices"
 	unsafe "unsafe"
 )
 
@@ -76,6 +77,11 @@ func (m *NewOrderRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *NewOrderRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*NewOrderRequest)
+	return ok && m.equalWire(c)
 }
 
 func (m *NewOrderRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *NewOrderRequest {
@@ -162,6 +168,17 @@ func (m *NewOrderRequest) copyWire(h *wire.Heap, o wire.Mode) *NewOrderRequest {
 	return c
 }
 
+func (m *NewOrderRequest) equalWire(c *NewOrderRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Warehouse == c.Warehouse &&
+		m.District == c.District &&
+		m.Customer == c.Customer &&
+		slices.EqualFunc(m.Lines, c.Lines, func(x, y *NewOrderRequest_Line) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_NewOrderRequest_Line = wire.NewType()
 
 func (m *NewOrderRequest_Line) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -216,6 +233,11 @@ func (m *NewOrderRequest_Line) CopyWire(h *wire.Heap, check bool) proto.Message 
 		return r
 	}
 	return nil
+}
+
+func (m *NewOrderRequest_Line) EqualWire(other proto.Message) bool {
+	c, ok := other.(*NewOrderRequest_Line)
+	return ok && m.equalWire(c)
 }
 
 func (m *NewOrderRequest_Line) mergeWire(h *wire.Heap, s string, o wire.Mode) *NewOrderRequest_Line {
@@ -273,6 +295,16 @@ func (m *NewOrderRequest_Line) copyWire(h *wire.Heap, o wire.Mode) *NewOrderRequ
 		h.Count(33)
 	}
 	return c
+}
+
+func (m *NewOrderRequest_Line) equalWire(c *NewOrderRequest_Line) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Item == c.Item &&
+		m.Warehouse == c.Warehouse &&
+		m.Quantity == c.Quantity &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_NewOrderResponse = wire.NewType()
@@ -343,6 +375,11 @@ func (m *NewOrderResponse) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *NewOrderResponse) EqualWire(other proto.Message) bool {
+	c, ok := other.(*NewOrderResponse)
+	return ok && m.equalWire(c)
 }
 
 func (m *NewOrderResponse) mergeWire(h *wire.Heap, s string, o wire.Mode) *NewOrderResponse {
@@ -431,6 +468,16 @@ func (m *NewOrderResponse) copyWire(h *wire.Heap, o wire.Mode) *NewOrderResponse
 	return c
 }
 
+func (m *NewOrderResponse) equalWire(c *NewOrderResponse) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Order.equalWire(c.Order) &&
+		slices.EqualFunc(m.Lines, c.Lines, func(x, y *NewOrderResponse_Line) bool { return x.equalWire(y) }) &&
+		m.Total == c.Total &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_NewOrderResponse_Line = wire.NewType()
 
 func (m *NewOrderResponse_Line) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -495,6 +542,11 @@ func (m *NewOrderResponse_Line) CopyWire(h *wire.Heap, check bool) proto.Message
 		return r
 	}
 	return nil
+}
+
+func (m *NewOrderResponse_Line) EqualWire(other proto.Message) bool {
+	c, ok := other.(*NewOrderResponse_Line)
+	return ok && m.equalWire(c)
 }
 
 func (m *NewOrderResponse_Line) mergeWire(h *wire.Heap, s string, o wire.Mode) *NewOrderResponse_Line {
@@ -569,6 +621,17 @@ func (m *NewOrderResponse_Line) copyWire(h *wire.Heap, o wire.Mode) *NewOrderRes
 	return c
 }
 
+func (m *NewOrderResponse_Line) equalWire(c *NewOrderResponse_Line) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.ItemName == c.ItemName &&
+		m.Amount == c.Amount &&
+		m.Stock == c.Stock &&
+		m.Brand == c.Brand &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_CustomerSelector = wire.NewType()
 
 func (m *CustomerSelector) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -631,6 +694,11 @@ func (m *CustomerSelector) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *CustomerSelector) EqualWire(other proto.Message) bool {
+	c, ok := other.(*CustomerSelector)
+	return ok && m.equalWire(c)
 }
 
 func (m *CustomerSelector) mergeWire(h *wire.Heap, s string, o wire.Mode) *CustomerSelector {
@@ -702,6 +770,17 @@ func (m *CustomerSelector) copyWire(h *wire.Heap, o wire.Mode) *CustomerSelector
 	return c
 }
 
+func (m *CustomerSelector) equalWire(c *CustomerSelector) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Warehouse == c.Warehouse &&
+		m.District == c.District &&
+		m.Id == c.Id &&
+		m.LastName == c.LastName &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_PaymentRequest = wire.NewType()
 
 func (m *PaymentRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -768,6 +847,11 @@ func (m *PaymentRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *PaymentRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*PaymentRequest)
+	return ok && m.equalWire(c)
 }
 
 func (m *PaymentRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *PaymentRequest {
@@ -844,6 +928,17 @@ func (m *PaymentRequest) copyWire(h *wire.Heap, o wire.Mode) *PaymentRequest {
 	return c
 }
 
+func (m *PaymentRequest) equalWire(c *PaymentRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Warehouse == c.Warehouse &&
+		m.District == c.District &&
+		m.Customer.equalWire(c.Customer) &&
+		m.Cents == c.Cents &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_PaymentResponse = wire.NewType()
 
 func (m *PaymentResponse) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -904,6 +999,11 @@ func (m *PaymentResponse) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *PaymentResponse) EqualWire(other proto.Message) bool {
+	c, ok := other.(*PaymentResponse)
+	return ok && m.equalWire(c)
 }
 
 func (m *PaymentResponse) mergeWire(h *wire.Heap, s string, o wire.Mode) *PaymentResponse {
@@ -970,6 +1070,15 @@ func (m *PaymentResponse) copyWire(h *wire.Heap, o wire.Mode) *PaymentResponse {
 	return c
 }
 
+func (m *PaymentResponse) equalWire(c *PaymentResponse) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Customer.equalWire(c.Customer) &&
+		m.History.equalWire(c.History) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_DeliveryRequest = wire.NewType()
 
 func (m *DeliveryRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1020,6 +1129,11 @@ func (m *DeliveryRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *DeliveryRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*DeliveryRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *DeliveryRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *DeliveryRequest {
 	if m == nil {
 		if m = (*DeliveryRequest)(h.Take(wireType_DeliveryRequest, unsafe.Sizeof(*m))); m == nil {
@@ -1066,6 +1180,15 @@ func (m *DeliveryRequest) copyWire(h *wire.Heap, o wire.Mode) *DeliveryRequest {
 		h.Count(22)
 	}
 	return c
+}
+
+func (m *DeliveryRequest) equalWire(c *DeliveryRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Warehouse == c.Warehouse &&
+		m.Carrier == c.Carrier &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_DeliveryResponse = wire.NewType()
@@ -1116,6 +1239,11 @@ func (m *DeliveryResponse) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *DeliveryResponse) EqualWire(other proto.Message) bool {
+	c, ok := other.(*DeliveryResponse)
+	return ok && m.equalWire(c)
 }
 
 func (m *DeliveryResponse) mergeWire(h *wire.Heap, s string, o wire.Mode) *DeliveryResponse {
@@ -1173,6 +1301,14 @@ func (m *DeliveryResponse) copyWire(h *wire.Heap, o wire.Mode) *DeliveryResponse
 		c.Orders = list
 	}
 	return c
+}
+
+func (m *DeliveryResponse) equalWire(c *DeliveryResponse) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.EqualFunc(m.Orders, c.Orders, func(x, y *Order) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_OrderStatusResponse = wire.NewType()
@@ -1247,6 +1383,11 @@ func (m *OrderStatusResponse) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *OrderStatusResponse) EqualWire(other proto.Message) bool {
+	c, ok := other.(*OrderStatusResponse)
+	return ok && m.equalWire(c)
 }
 
 func (m *OrderStatusResponse) mergeWire(h *wire.Heap, s string, o wire.Mode) *OrderStatusResponse {
@@ -1340,6 +1481,16 @@ func (m *OrderStatusResponse) copyWire(h *wire.Heap, o wire.Mode) *OrderStatusRe
 	return c
 }
 
+func (m *OrderStatusResponse) equalWire(c *OrderStatusResponse) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Customer.equalWire(c.Customer) &&
+		m.Order.equalWire(c.Order) &&
+		slices.EqualFunc(m.Lines, c.Lines, func(x, y *OrderLine) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_StockLevelRequest = wire.NewType()
 
 func (m *StockLevelRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1394,6 +1545,11 @@ func (m *StockLevelRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *StockLevelRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*StockLevelRequest)
+	return ok && m.equalWire(c)
 }
 
 func (m *StockLevelRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *StockLevelRequest {
@@ -1453,6 +1609,16 @@ func (m *StockLevelRequest) copyWire(h *wire.Heap, o wire.Mode) *StockLevelReque
 	return c
 }
 
+func (m *StockLevelRequest) equalWire(c *StockLevelRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Warehouse == c.Warehouse &&
+		m.District == c.District &&
+		m.Threshold == c.Threshold &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_StockLevelResponse = wire.NewType()
 
 func (m *StockLevelResponse) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1497,6 +1663,11 @@ func (m *StockLevelResponse) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *StockLevelResponse) EqualWire(other proto.Message) bool {
+	c, ok := other.(*StockLevelResponse)
+	return ok && m.equalWire(c)
+}
+
 func (m *StockLevelResponse) mergeWire(h *wire.Heap, s string, o wire.Mode) *StockLevelResponse {
 	if m == nil {
 		if m = (*StockLevelResponse)(h.Take(wireType_StockLevelResponse, unsafe.Sizeof(*m))); m == nil {
@@ -1534,6 +1705,14 @@ func (m *StockLevelResponse) copyWire(h *wire.Heap, o wire.Mode) *StockLevelResp
 		h.Count(11)
 	}
 	return c
+}
+
+func (m *StockLevelResponse) equalWire(c *StockLevelResponse) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.LowStock == c.LowStock &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Rows = wire.NewType()
@@ -1680,6 +1859,11 @@ func (m *Rows) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Rows) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Rows)
+	return ok && m.equalWire(c)
 }
 
 func (m *Rows) mergeWire(h *wire.Heap, s string, o wire.Mode) *Rows {
@@ -1955,6 +2139,22 @@ func (m *Rows) copyWire(h *wire.Heap, o wire.Mode) *Rows {
 	return c
 }
 
+func (m *Rows) equalWire(c *Rows) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.EqualFunc(m.Items, c.Items, func(x, y *Item) bool { return x.equalWire(y) }) &&
+		slices.EqualFunc(m.Warehouses, c.Warehouses, func(x, y *Warehouse) bool { return x.equalWire(y) }) &&
+		slices.EqualFunc(m.Stock, c.Stock, func(x, y *Stock) bool { return x.equalWire(y) }) &&
+		slices.EqualFunc(m.Districts, c.Districts, func(x, y *District) bool { return x.equalWire(y) }) &&
+		slices.EqualFunc(m.Customers, c.Customers, func(x, y *Customer) bool { return x.equalWire(y) }) &&
+		slices.EqualFunc(m.History, c.History, func(x, y *History) bool { return x.equalWire(y) }) &&
+		slices.EqualFunc(m.Orders, c.Orders, func(x, y *Order) bool { return x.equalWire(y) }) &&
+		slices.EqualFunc(m.OrderLines, c.OrderLines, func(x, y *OrderLine) bool { return x.equalWire(y) }) &&
+		slices.EqualFunc(m.NewOrders, c.NewOrders, func(x, y *NewOrderRow) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Scale = wire.NewType()
 
 func (m *Scale) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -2009,6 +2209,11 @@ func (m *Scale) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Scale) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Scale)
+	return ok && m.equalWire(c)
 }
 
 func (m *Scale) mergeWire(h *wire.Heap, s string, o wire.Mode) *Scale {
@@ -2066,6 +2271,16 @@ func (m *Scale) copyWire(h *wire.Heap, o wire.Mode) *Scale {
 		h.Count(33)
 	}
 	return c
+}
+
+func (m *Scale) equalWire(c *Scale) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Warehouses == c.Warehouses &&
+		m.Items == c.Items &&
+		m.Customers == c.Customers &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_AuditResponse = wire.NewType()
@@ -2128,6 +2343,11 @@ func (m *AuditResponse) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *AuditResponse) EqualWire(other proto.Message) bool {
+	c, ok := other.(*AuditResponse)
+	return ok && m.equalWire(c)
 }
 
 func (m *AuditResponse) mergeWire(h *wire.Heap, s string, o wire.Mode) *AuditResponse {
@@ -2205,6 +2425,16 @@ func (m *AuditResponse) copyWire(h *wire.Heap, o wire.Mode) *AuditResponse {
 	return c
 }
 
+func (m *AuditResponse) equalWire(c *AuditResponse) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.EqualFunc(m.Conditions, c.Conditions, func(x, y *AuditResponse_Condition) bool { return x.equalWire(y) }) &&
+		m.Orders == c.Orders &&
+		m.Payments == c.Payments &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_AuditResponse_Condition = wire.NewType()
 
 func (m *AuditResponse_Condition) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -2257,6 +2487,11 @@ func (m *AuditResponse_Condition) CopyWire(h *wire.Heap, check bool) proto.Messa
 	return nil
 }
 
+func (m *AuditResponse_Condition) EqualWire(other proto.Message) bool {
+	c, ok := other.(*AuditResponse_Condition)
+	return ok && m.equalWire(c)
+}
+
 func (m *AuditResponse_Condition) mergeWire(h *wire.Heap, s string, o wire.Mode) *AuditResponse_Condition {
 	if m == nil {
 		if m = (*AuditResponse_Condition)(h.Take(wireType_AuditResponse_Condition, unsafe.Sizeof(*m))); m == nil {
@@ -2306,4 +2541,13 @@ func (m *AuditResponse_Condition) copyWire(h *wire.Heap, o wire.Mode) *AuditResp
 		}
 	}
 	return c
+}
+
+func (m *AuditResponse_Condition) equalWire(c *AuditResponse_Condition) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Name == c.Name &&
+		m.Violations == c.Violations &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

@@ -5,10 +5,11 @@ package samplev1
 
 import (
 	wire "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
-	imported4 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+	imported5 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 	proto "google.golang.org/protobuf/proto"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
+	maps "maps"
 	math "math"
 	slices "slices"
 	unsafe "unsafe"
@@ -369,6 +370,11 @@ func (m *Sample) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Sample) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Sample)
+	return ok && m.equalWire(c)
 }
 
 func (m *Sample) mergeWire(h *wire.Heap, s string, o wire.Mode) *Sample {
@@ -830,6 +836,64 @@ func (m *Sample) copyWire(h *wire.Heap, o wire.Mode) *Sample {
 		y.Yes = x.Yes
 	}
 	return c
+}
+
+func (m *Sample) equalWire(c *Sample) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	switch x := m.First.(type) {
+	case nil:
+		if c.First != nil {
+			return false
+		}
+	case *Sample_Name:
+		if y, _ := c.First.(*Sample_Name); x == nil || y == nil || !(x.Name == y.Name) {
+			return false
+		}
+	case *Sample_Chosen:
+		if y, _ := c.First.(*Sample_Chosen); x == nil || y == nil || !(x.Chosen.equalWire(y.Chosen)) {
+			return false
+		}
+	}
+	switch x := m.Second.(type) {
+	case nil:
+		if c.Second != nil {
+			return false
+		}
+	case *Sample_Amount:
+		if y, _ := c.Second.(*Sample_Amount); x == nil || y == nil || !(x.Amount == y.Amount) {
+			return false
+		}
+	case *Sample_Yes:
+		if y, _ := c.Second.(*Sample_Yes); x == nil || y == nil || !(x.Yes == y.Yes) {
+			return false
+		}
+	}
+	return m.Text == c.Text &&
+		string(m.Data) == string(c.Data) &&
+		m.Flag == c.Flag &&
+		m.Small == c.Small &&
+		m.Signed == c.Signed &&
+		m.Large == c.Large &&
+		m.Single == c.Single &&
+		m.Ratio == c.Ratio &&
+		m.Fixed == c.Fixed &&
+		m.Color == c.Color &&
+		wire.SameOptional(m.Maybe, c.Maybe) &&
+		m.Child.equalWire(c.Child) &&
+		slices.EqualFunc(m.Children, c.Children, func(x, y *Sample) bool { return x.equalWire(y) }) &&
+		slices.Equal(m.Texts, c.Texts) &&
+		slices.Equal(m.Packed, c.Packed) &&
+		slices.Equal(m.Unpacked, c.Unpacked) &&
+		slices.Equal(m.Flags, c.Flags) &&
+		maps.Equal(m.Labels, c.Labels) &&
+		maps.EqualFunc(m.ByNumber, c.ByNumber, func(x, y *Sample) bool { return x.equalWire(y) }) &&
+		wire.EqualTimestamp(m.Time, c.Time) &&
+		wire.EqualAny(m.Any, c.Any) &&
+		wire.Equal(m.Foreign, c.Foreign) &&
+		m.Distant == c.Distant &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 func (m *Shapes) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1653,6 +1717,11 @@ func (m *Shapes) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Shapes) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Shapes)
+	return ok && m.equalWire(c)
+}
+
 func (m *Shapes) mergeWire(h *wire.Heap, s string, o wire.Mode) *Shapes {
 	if m == nil {
 		m = new(Shapes)
@@ -1866,9 +1935,7 @@ func (m *Shapes) mergeWire(h *wire.Heap, s string, o wire.Mode) *Shapes {
 			t = wire.Peek(s, i)
 		}
 		if t == 0x01fa {
-			var e string
-			e, i = h.ReadText(s, i+2, o)
-			m.MaybeString = wire.NewString(h, e)
+			m.MaybeString, i = h.ReadOptionalText(s, i+2, o)
 			t = wire.Peek(s, i)
 		}
 		if t == 0x0282 {
@@ -2680,6 +2747,102 @@ func (m *Shapes) copyWire(h *wire.Heap, o wire.Mode) *Shapes {
 	return c
 }
 
+func (m *Shapes) equalWire(c *Shapes) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	switch x := m.Choice.(type) {
+	case nil:
+		if c.Choice != nil {
+			return false
+		}
+	case *Shapes_ChosenBool:
+		if y, _ := c.Choice.(*Shapes_ChosenBool); x == nil || y == nil || !(x.ChosenBool == y.ChosenBool) {
+			return false
+		}
+	case *Shapes_ChosenSint32:
+		if y, _ := c.Choice.(*Shapes_ChosenSint32); x == nil || y == nil || !(x.ChosenSint32 == y.ChosenSint32) {
+			return false
+		}
+	case *Shapes_ChosenDouble:
+		if y, _ := c.Choice.(*Shapes_ChosenDouble); x == nil || y == nil || !(x.ChosenDouble == y.ChosenDouble) {
+			return false
+		}
+	case *Shapes_ChosenString:
+		if y, _ := c.Choice.(*Shapes_ChosenString); x == nil || y == nil || !(x.ChosenString == y.ChosenString) {
+			return false
+		}
+	case *Shapes_ChosenBytes:
+		if y, _ := c.Choice.(*Shapes_ChosenBytes); x == nil || y == nil || !(string(x.ChosenBytes) == string(y.ChosenBytes)) {
+			return false
+		}
+	case *Shapes_ChosenShapes:
+		if y, _ := c.Choice.(*Shapes_ChosenShapes); x == nil || y == nil || !(x.ChosenShapes.equalWire(y.ChosenShapes)) {
+			return false
+		}
+	}
+	return m.OneBool == c.OneBool &&
+		m.OneInt32 == c.OneInt32 &&
+		m.OneSint32 == c.OneSint32 &&
+		m.OneUint32 == c.OneUint32 &&
+		m.OneInt64 == c.OneInt64 &&
+		m.OneSint64 == c.OneSint64 &&
+		m.OneUint64 == c.OneUint64 &&
+		m.OneFixed32 == c.OneFixed32 &&
+		m.OneSfixed32 == c.OneSfixed32 &&
+		m.OneFloat == c.OneFloat &&
+		m.OneFixed64 == c.OneFixed64 &&
+		m.OneSfixed64 == c.OneSfixed64 &&
+		m.OneDouble == c.OneDouble &&
+		m.OneString == c.OneString &&
+		string(m.OneBytes) == string(c.OneBytes) &&
+		m.OneColor == c.OneColor &&
+		m.OneShapes.equalWire(c.OneShapes) &&
+		wire.SameOptional(m.MaybeBool, c.MaybeBool) &&
+		wire.SameOptional(m.MaybeInt32, c.MaybeInt32) &&
+		wire.SameOptional(m.MaybeSint32, c.MaybeSint32) &&
+		wire.SameOptional(m.MaybeUint32, c.MaybeUint32) &&
+		wire.SameOptional(m.MaybeInt64, c.MaybeInt64) &&
+		wire.SameOptional(m.MaybeSint64, c.MaybeSint64) &&
+		wire.SameOptional(m.MaybeUint64, c.MaybeUint64) &&
+		wire.SameOptional(m.MaybeFixed32, c.MaybeFixed32) &&
+		wire.SameOptional(m.MaybeSfixed32, c.MaybeSfixed32) &&
+		wire.SameOptional(m.MaybeFloat, c.MaybeFloat) &&
+		wire.SameOptional(m.MaybeFixed64, c.MaybeFixed64) &&
+		wire.SameOptional(m.MaybeSfixed64, c.MaybeSfixed64) &&
+		wire.SameOptional(m.MaybeDouble, c.MaybeDouble) &&
+		wire.SameOptional(m.MaybeString, c.MaybeString) &&
+		(m.MaybeBytes == nil) == (c.MaybeBytes == nil) && string(m.MaybeBytes) == string(c.MaybeBytes) &&
+		wire.SameOptional(m.MaybeColor, c.MaybeColor) &&
+		m.MaybeShapes.equalWire(c.MaybeShapes) &&
+		slices.Equal(m.ManyBool, c.ManyBool) &&
+		slices.Equal(m.ManyInt32, c.ManyInt32) &&
+		slices.Equal(m.ManySint32, c.ManySint32) &&
+		slices.Equal(m.ManyUint32, c.ManyUint32) &&
+		slices.Equal(m.ManyInt64, c.ManyInt64) &&
+		slices.Equal(m.ManySint64, c.ManySint64) &&
+		slices.Equal(m.ManyUint64, c.ManyUint64) &&
+		slices.Equal(m.ManyFixed32, c.ManyFixed32) &&
+		slices.Equal(m.ManySfixed32, c.ManySfixed32) &&
+		slices.Equal(m.ManyFloat, c.ManyFloat) &&
+		slices.Equal(m.ManyFixed64, c.ManyFixed64) &&
+		slices.Equal(m.ManySfixed64, c.ManySfixed64) &&
+		slices.Equal(m.ManyDouble, c.ManyDouble) &&
+		slices.Equal(m.ManyString, c.ManyString) &&
+		slices.EqualFunc(m.ManyBytes, c.ManyBytes, func(x, y []byte) bool { return string(x) == string(y) }) &&
+		slices.Equal(m.ManyColor, c.ManyColor) &&
+		slices.EqualFunc(m.ManyShapes, c.ManyShapes, func(x, y *Shapes) bool { return x.equalWire(y) }) &&
+		maps.EqualFunc(m.StringToBytes, c.StringToBytes, func(x, y []byte) bool { return string(x) == string(y) }) &&
+		maps.Equal(m.BoolToDouble, c.BoolToDouble) &&
+		maps.Equal(m.Sint64ToColor, c.Sint64ToColor) &&
+		maps.Equal(m.Fixed32ToString, c.Fixed32ToString) &&
+		maps.EqualFunc(m.StringToShapes, c.StringToShapes, func(x, y *Shapes) bool { return x.equalWire(y) }) &&
+		wire.EqualValue(m.Value, c.Value) &&
+		m.Sample.equalWire(c.Sample) &&
+		m.Flat.equalWire(c.Flat) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Flat = wire.NewType()
 
 func (m *Flat) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -2998,6 +3161,11 @@ func (m *Flat) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Flat) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Flat)
+	return ok && m.equalWire(c)
+}
+
 func (m *Flat) mergeWire(h *wire.Heap, s string, o wire.Mode) *Flat {
 	if m == nil {
 		if m = (*Flat)(h.Take(wireType_Flat, unsafe.Sizeof(*m))); m == nil {
@@ -3028,13 +3196,12 @@ func (m *Flat) mergeWire(h *wire.Heap, s string, o wire.Mode) *Flat {
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x12 {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.Note, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.Note, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.Note = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x18 {
@@ -3136,7 +3303,7 @@ func (m *Flat) mergeWire(h *wire.Heap, s string, o wire.Mode) *Flat {
 			m.ManyImported = wire.GrowList(h, 0, m.ManyImported, wire.CountParts(s, i, 1))
 		}
 		for byte(t) == 0x4a {
-			var e *imported4.Participant
+			var e *imported5.Participant
 			var part string
 			if wire.IsShort(s, i, t) {
 				part, i = wire.ReadShort(s, i, t)
@@ -3370,7 +3537,7 @@ func (m *Flat) copyWire(h *wire.Heap, o wire.Mode) *Flat {
 		}
 	}
 	if len(m.ManyImported) > 0 {
-		list := wire.NewList[imported4.Participant](h, 0, len(m.ManyImported))
+		list := wire.NewList[imported5.Participant](h, 0, len(m.ManyImported))
 		for i, e := range m.ManyImported {
 			if e = wire.Copy(e, h, o); e == nil {
 				return nil
@@ -3460,6 +3627,36 @@ func (m *Flat) copyWire(h *wire.Heap, o wire.Mode) *Flat {
 		c.Distant = list
 	}
 	return c
+}
+
+func (m *Flat) equalWire(c *Flat) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.EqualFunc(m.Items, c.Items, func(x, y *Flat_Item) bool { return x.equalWire(y) }) &&
+		wire.SameOptional(m.Note, c.Note) &&
+		wire.SameOptional(m.Flag, c.Flag) &&
+		slices.Equal(m.Tags, c.Tags) &&
+		maps.EqualFunc(m.ById, c.ById, func(x, y *Flat_Item) bool { return x.equalWire(y) }) &&
+		slices.Equal(m.Unpacked, c.Unpacked) &&
+		slices.Equal(m.Ratios, c.Ratios) &&
+		wire.Equal(m.Imported, c.Imported) &&
+		slices.EqualFunc(m.ManyImported, c.ManyImported, func(x, y *imported5.Participant) bool { return wire.Equal(x, y) }) &&
+		slices.EqualFunc(m.Times, c.Times, func(x, y *timestamppb.Timestamp) bool { return wire.EqualTimestamp(x, y) }) &&
+		wire.EqualDuration(m.Duration, c.Duration) &&
+		wire.EqualEmpty(m.Empty, c.Empty) &&
+		wire.EqualFieldMask(m.Mask, c.Mask) &&
+		wire.EqualDoubleValue(m.BoxedDouble, c.BoxedDouble) &&
+		wire.EqualFloatValue(m.BoxedFloat, c.BoxedFloat) &&
+		wire.EqualInt64Value(m.BoxedInt64, c.BoxedInt64) &&
+		wire.EqualUInt64Value(m.BoxedUint64, c.BoxedUint64) &&
+		wire.EqualInt32Value(m.BoxedInt32, c.BoxedInt32) &&
+		wire.EqualUInt32Value(m.BoxedUint32, c.BoxedUint32) &&
+		wire.EqualBoolValue(m.BoxedBool, c.BoxedBool) &&
+		wire.EqualStringValue(m.BoxedString, c.BoxedString) &&
+		wire.EqualBytesValue(m.BoxedBytes, c.BoxedBytes) &&
+		slices.EqualFunc(m.Distant, c.Distant, func(x, y *Flat_Item) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Flat_Item = wire.NewType()
@@ -3554,6 +3751,11 @@ func (m *Flat_Item) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Flat_Item) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Flat_Item)
+	return ok && m.equalWire(c)
 }
 
 func (m *Flat_Item) mergeWire(h *wire.Heap, s string, o wire.Mode) *Flat_Item {
@@ -3659,6 +3861,18 @@ func (m *Flat_Item) copyWire(h *wire.Heap, o wire.Mode) *Flat_Item {
 		c.Data = h.CopyBytes(m.Data, o)
 	}
 	return c
+}
+
+func (m *Flat_Item) equalWire(c *Flat_Item) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Name == c.Name &&
+		m.Count == c.Count &&
+		wire.SameOptional(m.Limit, c.Limit) &&
+		slices.Equal(m.Marks, c.Marks) &&
+		string(m.Data) == string(c.Data) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Wide = wire.NewType()
@@ -3856,6 +4070,11 @@ func (m *Wide) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Wide) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Wide)
+	return ok && m.equalWire(c)
 }
 
 func (m *Wide) mergeWire(h *wire.Heap, s string, o wire.Mode) *Wide {
@@ -4089,4 +4308,36 @@ func (m *Wide) copyWire(h *wire.Heap, o wire.Mode) *Wide {
 		}
 	}
 	return c
+}
+
+func (m *Wide) equalWire(c *Wide) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Item.equalWire(c.Item) &&
+		m.N2 == c.N2 &&
+		m.N3 == c.N3 &&
+		m.N4 == c.N4 &&
+		m.N5 == c.N5 &&
+		m.N6 == c.N6 &&
+		m.N7 == c.N7 &&
+		m.N8 == c.N8 &&
+		m.N9 == c.N9 &&
+		m.N10 == c.N10 &&
+		m.N11 == c.N11 &&
+		m.N12 == c.N12 &&
+		m.N13 == c.N13 &&
+		m.N14 == c.N14 &&
+		m.N15 == c.N15 &&
+		m.N16 == c.N16 &&
+		m.N17 == c.N17 &&
+		m.N18 == c.N18 &&
+		m.N19 == c.N19 &&
+		m.N20 == c.N20 &&
+		m.N21 == c.N21 &&
+		m.N22 == c.N22 &&
+		m.N23 == c.N23 &&
+		m.N24 == c.N24 &&
+		m.N25 == c.N25 &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

@@ -7,6 +7,7 @@ import (
 	wire "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 	proto "google.golang.org/protobuf/proto"
+	slices "slices"
 	unsafe "unsafe"
 )
 
@@ -82,6 +83,11 @@ func (m *Seat) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Seat) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Seat)
+	return ok && m.equalWire(c)
 }
 
 func (m *Seat) mergeWire(h *wire.Heap, s string, o wire.Mode) *Seat {
@@ -168,6 +174,18 @@ func (m *Seat) copyWire(h *wire.Heap, o wire.Mode) *Seat {
 	return c
 }
 
+func (m *Seat) equalWire(c *Seat) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.ShowId == c.ShowId &&
+		m.Price == c.Price &&
+		m.State == c.State &&
+		m.Holder == c.Holder &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_SeatRequest = wire.NewType()
 
 func (m *SeatRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -214,6 +232,11 @@ func (m *SeatRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *SeatRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*SeatRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *SeatRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *SeatRequest {
 	if m == nil {
 		if m = (*SeatRequest)(h.Take(wireType_SeatRequest, unsafe.Sizeof(*m))); m == nil {
@@ -254,6 +277,14 @@ func (m *SeatRequest) copyWire(h *wire.Heap, o wire.Mode) *SeatRequest {
 		}
 	}
 	return c
+}
+
+func (m *SeatRequest) equalWire(c *SeatRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_ShowRequest = wire.NewType()
@@ -302,6 +333,11 @@ func (m *ShowRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *ShowRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*ShowRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *ShowRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *ShowRequest {
 	if m == nil {
 		if m = (*ShowRequest)(h.Take(wireType_ShowRequest, unsafe.Sizeof(*m))); m == nil {
@@ -342,6 +378,14 @@ func (m *ShowRequest) copyWire(h *wire.Heap, o wire.Mode) *ShowRequest {
 		}
 	}
 	return c
+}
+
+func (m *ShowRequest) equalWire(c *ShowRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.ShowId == c.ShowId &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_SeatList = wire.NewType()
@@ -392,6 +436,11 @@ func (m *SeatList) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *SeatList) EqualWire(other proto.Message) bool {
+	c, ok := other.(*SeatList)
+	return ok && m.equalWire(c)
 }
 
 func (m *SeatList) mergeWire(h *wire.Heap, s string, o wire.Mode) *SeatList {
@@ -451,6 +500,14 @@ func (m *SeatList) copyWire(h *wire.Heap, o wire.Mode) *SeatList {
 	return c
 }
 
+func (m *SeatList) equalWire(c *SeatList) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.EqualFunc(m.Seats, c.Seats, func(x, y *Seat) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_ReserveRequest = wire.NewType()
 
 func (m *ReserveRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -505,6 +562,11 @@ func (m *ReserveRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *ReserveRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*ReserveRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *ReserveRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *ReserveRequest {
 	if m == nil {
 		if m = (*ReserveRequest)(h.Take(wireType_ReserveRequest, unsafe.Sizeof(*m))); m == nil {
@@ -557,4 +619,13 @@ func (m *ReserveRequest) copyWire(h *wire.Heap, o wire.Mode) *ReserveRequest {
 		}
 	}
 	return c
+}
+
+func (m *ReserveRequest) equalWire(c *ReserveRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.ShowId == c.ShowId &&
+		m.GiveBack == c.GiveBack &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

@@ -7,6 +7,7 @@ import (
 	wire "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 	proto "google.golang.org/protobuf/proto"
+	maps "maps"
 	slices "slices"
 	unsafe "unsafe"
 )
@@ -171,6 +172,11 @@ func (m *UserAccount) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *UserAccount) EqualWire(other proto.Message) bool {
+	c, ok := other.(*UserAccount)
+	return ok && m.equalWire(c)
 }
 
 func (m *UserAccount) mergeWire(h *wire.Heap, s string, o wire.Mode) *UserAccount {
@@ -423,6 +429,26 @@ func (m *UserAccount) copyWire(h *wire.Heap, o wire.Mode) *UserAccount {
 	return c
 }
 
+func (m *UserAccount) equalWire(c *UserAccount) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Email == c.Email &&
+		m.Name == c.Name &&
+		m.EmailConfirmed == c.EmailConfirmed &&
+		m.Disabled == c.Disabled &&
+		m.PasswordHash == c.PasswordHash &&
+		slices.EqualFunc(m.Logins, c.Logins, func(x, y *Login) bool { return x.equalWire(y) }) &&
+		slices.EqualFunc(m.Devices, c.Devices, func(x, y *Device) bool { return x.equalWire(y) }) &&
+		slices.EqualFunc(m.Links, c.Links, func(x, y *Link) bool { return x.equalWire(y) }) &&
+		wire.EqualTimestamp(m.GuessesFullAt, c.GuessesFullAt) &&
+		wire.EqualTimestamp(m.MailsFullAt, c.MailsFullAt) &&
+		slices.EqualFunc(m.Identities, c.Identities, func(x, y *Identity) bool { return x.equalWire(y) }) &&
+		m.FormerEmail == c.FormerEmail &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Identity = wire.NewType()
 
 func (m *Identity) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -489,6 +515,11 @@ func (m *Identity) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Identity) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Identity)
+	return ok && m.equalWire(c)
 }
 
 func (m *Identity) mergeWire(h *wire.Heap, s string, o wire.Mode) *Identity {
@@ -566,6 +597,17 @@ func (m *Identity) copyWire(h *wire.Heap, o wire.Mode) *Identity {
 	return c
 }
 
+func (m *Identity) equalWire(c *Identity) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Provider == c.Provider &&
+		m.Issuer == c.Issuer &&
+		m.Subject == c.Subject &&
+		m.ByRequest == c.ByRequest &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_IdentityOwner = wire.NewType()
 
 func (m *IdentityOwner) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -620,6 +662,11 @@ func (m *IdentityOwner) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *IdentityOwner) EqualWire(other proto.Message) bool {
+	c, ok := other.(*IdentityOwner)
+	return ok && m.equalWire(c)
+}
+
 func (m *IdentityOwner) mergeWire(h *wire.Heap, s string, o wire.Mode) *IdentityOwner {
 	if m == nil {
 		if m = (*IdentityOwner)(h.Take(wireType_IdentityOwner, unsafe.Sizeof(*m))); m == nil {
@@ -672,6 +719,15 @@ func (m *IdentityOwner) copyWire(h *wire.Heap, o wire.Mode) *IdentityOwner {
 		}
 	}
 	return c
+}
+
+func (m *IdentityOwner) equalWire(c *IdentityOwner) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Account == c.Account &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Mailbox = wire.NewType()
@@ -754,6 +810,11 @@ func (m *Mailbox) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Mailbox) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Mailbox)
+	return ok && m.equalWire(c)
 }
 
 func (m *Mailbox) mergeWire(h *wire.Heap, s string, o wire.Mode) *Mailbox {
@@ -859,6 +920,17 @@ func (m *Mailbox) copyWire(h *wire.Heap, o wire.Mode) *Mailbox {
 	return c
 }
 
+func (m *Mailbox) equalWire(c *Mailbox) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		slices.EqualFunc(m.SignUps, c.SignUps, func(x, y *PendingSignUp) bool { return x.equalWire(y) }) &&
+		wire.EqualTimestamp(m.SignUpsFullAt, c.SignUpsFullAt) &&
+		wire.EqualTimestamp(m.ConfirmationsFullAt, c.ConfirmationsFullAt) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_PendingSignUp = wire.NewType()
 
 func (m *PendingSignUp) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -947,6 +1019,11 @@ func (m *PendingSignUp) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *PendingSignUp) EqualWire(other proto.Message) bool {
+	c, ok := other.(*PendingSignUp)
+	return ok && m.equalWire(c)
 }
 
 func (m *PendingSignUp) mergeWire(h *wire.Heap, s string, o wire.Mode) *PendingSignUp {
@@ -1044,6 +1121,18 @@ func (m *PendingSignUp) copyWire(h *wire.Heap, o wire.Mode) *PendingSignUp {
 	return c
 }
 
+func (m *PendingSignUp) equalWire(c *PendingSignUp) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Form.equalWire(c.Form) &&
+		string(m.Link) == string(c.Link) &&
+		string(m.Device) == string(c.Device) &&
+		wire.EqualTimestamp(m.Expires, c.Expires) &&
+		wire.EqualTimestamp(m.GuessesFullAt, c.GuessesFullAt) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_SignUpForm = wire.NewType()
 
 func (m *SignUpForm) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1129,6 +1218,11 @@ func (m *SignUpForm) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *SignUpForm) EqualWire(other proto.Message) bool {
+	c, ok := other.(*SignUpForm)
+	return ok && m.equalWire(c)
 }
 
 func (m *SignUpForm) mergeWire(h *wire.Heap, s string, o wire.Mode) *SignUpForm {
@@ -1236,6 +1330,17 @@ func (m *SignUpForm) copyWire(h *wire.Heap, o wire.Mode) *SignUpForm {
 		}
 	}
 	return c
+}
+
+func (m *SignUpForm) equalWire(c *SignUpForm) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Email == c.Email &&
+		m.Name == c.Name &&
+		m.PasswordHash == c.PasswordHash &&
+		maps.Equal(m.Details, c.Details) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Login = wire.NewType()
@@ -1350,6 +1455,11 @@ func (m *Login) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Login) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Login)
+	return ok && m.equalWire(c)
 }
 
 func (m *Login) mergeWire(h *wire.Heap, s string, o wire.Mode) *Login {
@@ -1496,6 +1606,20 @@ func (m *Login) copyWire(h *wire.Heap, o wire.Mode) *Login {
 	return c
 }
 
+func (m *Login) equalWire(c *Login) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.Parent) == string(c.Parent) &&
+		slices.EqualFunc(m.Children, c.Children, func(x, y *RefreshToken) bool { return x.equalWire(y) }) &&
+		wire.EqualTimestamp(m.AccessExpires, c.AccessExpires) &&
+		wire.EqualTimestamp(m.RefreshesFullAt, c.RefreshesFullAt) &&
+		wire.EqualTimestamp(m.Began, c.Began) &&
+		wire.EqualTimestamp(m.Authenticated, c.Authenticated) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_RefreshToken = wire.NewType()
 
 func (m *RefreshToken) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1554,6 +1678,11 @@ func (m *RefreshToken) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *RefreshToken) EqualWire(other proto.Message) bool {
+	c, ok := other.(*RefreshToken)
+	return ok && m.equalWire(c)
+}
+
 func (m *RefreshToken) mergeWire(h *wire.Heap, s string, o wire.Mode) *RefreshToken {
 	if m == nil {
 		if m = (*RefreshToken)(h.Take(wireType_RefreshToken, unsafe.Sizeof(*m))); m == nil {
@@ -1606,6 +1735,15 @@ func (m *RefreshToken) copyWire(h *wire.Heap, o wire.Mode) *RefreshToken {
 		}
 	}
 	return c
+}
+
+func (m *RefreshToken) equalWire(c *RefreshToken) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.Hash) == string(c.Hash) &&
+		wire.EqualTimestamp(m.Issued, c.Issued) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Device = wire.NewType()
@@ -1666,6 +1804,11 @@ func (m *Device) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Device) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Device)
+	return ok && m.equalWire(c)
+}
+
 func (m *Device) mergeWire(h *wire.Heap, s string, o wire.Mode) *Device {
 	if m == nil {
 		if m = (*Device)(h.Take(wireType_Device, unsafe.Sizeof(*m))); m == nil {
@@ -1718,6 +1861,15 @@ func (m *Device) copyWire(h *wire.Heap, o wire.Mode) *Device {
 		}
 	}
 	return c
+}
+
+func (m *Device) equalWire(c *Device) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.Hash) == string(c.Hash) &&
+		wire.EqualTimestamp(m.GuessesFullAt, c.GuessesFullAt) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Link = wire.NewType()
@@ -1790,6 +1942,11 @@ func (m *Link) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Link) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Link)
+	return ok && m.equalWire(c)
 }
 
 func (m *Link) mergeWire(h *wire.Heap, s string, o wire.Mode) *Link {
@@ -1865,6 +2022,17 @@ func (m *Link) copyWire(h *wire.Heap, o wire.Mode) *Link {
 		}
 	}
 	return c
+}
+
+func (m *Link) equalWire(c *Link) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Purpose == c.Purpose &&
+		string(m.Hash) == string(c.Hash) &&
+		wire.EqualTimestamp(m.Expires, c.Expires) &&
+		m.Email == c.Email &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_RevocationPage = wire.NewType()
@@ -1943,6 +2111,11 @@ func (m *RevocationPage) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *RevocationPage) EqualWire(other proto.Message) bool {
+	c, ok := other.(*RevocationPage)
+	return ok && m.equalWire(c)
 }
 
 func (m *RevocationPage) mergeWire(h *wire.Heap, s string, o wire.Mode) *RevocationPage {
@@ -2043,6 +2216,17 @@ func (m *RevocationPage) copyWire(h *wire.Heap, o wire.Mode) *RevocationPage {
 	return c
 }
 
+func (m *RevocationPage) equalWire(c *RevocationPage) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		slices.EqualFunc(m.Entries, c.Entries, func(x, y *Revocation) bool { return x.equalWire(y) }) &&
+		m.Previous == c.Previous &&
+		wire.EqualTimestamp(m.PreviousExpires, c.PreviousExpires) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Revocation = wire.NewType()
 
 func (m *Revocation) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -2099,6 +2283,11 @@ func (m *Revocation) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Revocation) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Revocation)
+	return ok && m.equalWire(c)
 }
 
 func (m *Revocation) mergeWire(h *wire.Heap, s string, o wire.Mode) *Revocation {
@@ -2160,6 +2349,15 @@ func (m *Revocation) copyWire(h *wire.Heap, o wire.Mode) *Revocation {
 	return c
 }
 
+func (m *Revocation) equalWire(c *Revocation) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Login == c.Login &&
+		wire.EqualTimestamp(m.Expires, c.Expires) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_AccountRequest = wire.NewType()
 
 func (m *AccountRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -2206,6 +2404,11 @@ func (m *AccountRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *AccountRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*AccountRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *AccountRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *AccountRequest {
 	if m == nil {
 		if m = (*AccountRequest)(h.Take(wireType_AccountRequest, unsafe.Sizeof(*m))); m == nil {
@@ -2246,6 +2449,14 @@ func (m *AccountRequest) copyWire(h *wire.Heap, o wire.Mode) *AccountRequest {
 		}
 	}
 	return c
+}
+
+func (m *AccountRequest) equalWire(c *AccountRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_User = wire.NewType()
@@ -2334,6 +2545,11 @@ func (m *User) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *User) EqualWire(other proto.Message) bool {
+	c, ok := other.(*User)
+	return ok && m.equalWire(c)
 }
 
 func (m *User) mergeWire(h *wire.Heap, s string, o wire.Mode) *User {
@@ -2452,6 +2668,20 @@ func (m *User) copyWire(h *wire.Heap, o wire.Mode) *User {
 	return c
 }
 
+func (m *User) equalWire(c *User) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Email == c.Email &&
+		m.Name == c.Name &&
+		m.EmailConfirmed == c.EmailConfirmed &&
+		m.Disabled == c.Disabled &&
+		m.HasPassword == c.HasPassword &&
+		slices.Equal(m.Providers, c.Providers) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_NewLogin = wire.NewType()
 
 func (m *NewLogin) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -2514,6 +2744,11 @@ func (m *NewLogin) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *NewLogin) EqualWire(other proto.Message) bool {
+	c, ok := other.(*NewLogin)
+	return ok && m.equalWire(c)
+}
+
 func (m *NewLogin) mergeWire(h *wire.Heap, s string, o wire.Mode) *NewLogin {
 	if m == nil {
 		if m = (*NewLogin)(h.Take(wireType_NewLogin, unsafe.Sizeof(*m))); m == nil {
@@ -2568,6 +2803,16 @@ func (m *NewLogin) copyWire(h *wire.Heap, o wire.Mode) *NewLogin {
 		c.Device = h.CopyBytes(m.Device, o)
 	}
 	return c
+}
+
+func (m *NewLogin) equalWire(c *NewLogin) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.Refresh) == string(c.Refresh) &&
+		string(m.Device) == string(c.Device) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_PresentedToken = wire.NewType()
@@ -2632,6 +2877,11 @@ func (m *PresentedToken) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *PresentedToken) EqualWire(other proto.Message) bool {
+	c, ok := other.(*PresentedToken)
+	return ok && m.equalWire(c)
+}
+
 func (m *PresentedToken) mergeWire(h *wire.Heap, s string, o wire.Mode) *PresentedToken {
 	if m == nil {
 		if m = (*PresentedToken)(h.Take(wireType_PresentedToken, unsafe.Sizeof(*m))); m == nil {
@@ -2691,6 +2941,16 @@ func (m *PresentedToken) copyWire(h *wire.Heap, o wire.Mode) *PresentedToken {
 		c.Refresh = h.CopyBytes(m.Refresh, o)
 	}
 	return c
+}
+
+func (m *PresentedToken) equalWire(c *PresentedToken) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Account == c.Account &&
+		m.Login == c.Login &&
+		string(m.Refresh) == string(c.Refresh) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_SignUpInput = wire.NewType()
@@ -2790,6 +3050,11 @@ func (m *SignUpInput) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *SignUpInput) EqualWire(other proto.Message) bool {
+	c, ok := other.(*SignUpInput)
+	return ok && m.equalWire(c)
 }
 
 func (m *SignUpInput) mergeWire(h *wire.Heap, s string, o wire.Mode) *SignUpInput {
@@ -2916,6 +3181,18 @@ func (m *SignUpInput) copyWire(h *wire.Heap, o wire.Mode) *SignUpInput {
 	return c
 }
 
+func (m *SignUpInput) equalWire(c *SignUpInput) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Email == c.Email &&
+		m.Name == c.Name &&
+		m.PasswordHash == c.PasswordHash &&
+		maps.Equal(m.Details, c.Details) &&
+		m.Login.equalWire(c.Login) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_RequestSignUpInput = wire.NewType()
 
 func (m *RequestSignUpInput) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -2982,6 +3259,11 @@ func (m *RequestSignUpInput) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *RequestSignUpInput) EqualWire(other proto.Message) bool {
+	c, ok := other.(*RequestSignUpInput)
+	return ok && m.equalWire(c)
+}
+
 func (m *RequestSignUpInput) mergeWire(h *wire.Heap, s string, o wire.Mode) *RequestSignUpInput {
 	if m == nil {
 		if m = (*RequestSignUpInput)(h.Take(wireType_RequestSignUpInput, unsafe.Sizeof(*m))); m == nil {
@@ -3041,6 +3323,16 @@ func (m *RequestSignUpInput) copyWire(h *wire.Heap, o wire.Mode) *RequestSignUpI
 		c.Device = h.CopyBytes(m.Device, o)
 	}
 	return c
+}
+
+func (m *RequestSignUpInput) equalWire(c *RequestSignUpInput) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Form.equalWire(c.Form) &&
+		string(m.Link) == string(c.Link) &&
+		string(m.Device) == string(c.Device) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_FinishSignUpInput = wire.NewType()
@@ -3135,6 +3427,11 @@ func (m *FinishSignUpInput) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *FinishSignUpInput) EqualWire(other proto.Message) bool {
+	c, ok := other.(*FinishSignUpInput)
+	return ok && m.equalWire(c)
 }
 
 func (m *FinishSignUpInput) mergeWire(h *wire.Heap, s string, o wire.Mode) *FinishSignUpInput {
@@ -3247,6 +3544,18 @@ func (m *FinishSignUpInput) copyWire(h *wire.Heap, o wire.Mode) *FinishSignUpInp
 	return c
 }
 
+func (m *FinishSignUpInput) equalWire(c *FinishSignUpInput) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Link.equalWire(c.Link) &&
+		m.Login.equalWire(c.Login) &&
+		m.Guess.equalWire(c.Guess) &&
+		m.Name == c.Name &&
+		m.Form.equalWire(c.Form) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_LookupInput = wire.NewType()
 
 func (m *LookupInput) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -3319,6 +3628,11 @@ func (m *LookupInput) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *LookupInput) EqualWire(other proto.Message) bool {
+	c, ok := other.(*LookupInput)
+	return ok && m.equalWire(c)
 }
 
 func (m *LookupInput) mergeWire(h *wire.Heap, s string, o wire.Mode) *LookupInput {
@@ -3399,6 +3713,17 @@ func (m *LookupInput) copyWire(h *wire.Heap, o wire.Mode) *LookupInput {
 	return c
 }
 
+func (m *LookupInput) equalWire(c *LookupInput) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Email == c.Email &&
+		m.Name == c.Name &&
+		m.Token.equalWire(c.Token) &&
+		string(m.Device) == string(c.Device) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Guess = wire.NewType()
 
 func (m *Guess) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -3467,6 +3792,11 @@ func (m *Guess) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Guess) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Guess)
+	return ok && m.equalWire(c)
+}
+
 func (m *Guess) mergeWire(h *wire.Heap, s string, o wire.Mode) *Guess {
 	if m == nil {
 		if m = (*Guess)(h.Take(wireType_Guess, unsafe.Sizeof(*m))); m == nil {
@@ -3530,6 +3860,17 @@ func (m *Guess) copyWire(h *wire.Heap, o wire.Mode) *Guess {
 		c.ComparedWith = h.CopyBytes(m.ComparedWith, o)
 	}
 	return c
+}
+
+func (m *Guess) equalWire(c *Guess) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Account == c.Account &&
+		string(m.Device) == string(c.Device) &&
+		m.Correct == c.Correct &&
+		string(m.ComparedWith) == string(c.ComparedWith) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_PasswordInput = wire.NewType()
@@ -3608,6 +3949,11 @@ func (m *PasswordInput) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *PasswordInput) EqualWire(other proto.Message) bool {
+	c, ok := other.(*PasswordInput)
+	return ok && m.equalWire(c)
 }
 
 func (m *PasswordInput) mergeWire(h *wire.Heap, s string, o wire.Mode) *PasswordInput {
@@ -3696,6 +4042,17 @@ func (m *PasswordInput) copyWire(h *wire.Heap, o wire.Mode) *PasswordInput {
 		}
 	}
 	return c
+}
+
+func (m *PasswordInput) equalWire(c *PasswordInput) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Guess.equalWire(c.Guess) &&
+		m.Login.equalWire(c.Login) &&
+		m.NewPasswordHash == c.NewPasswordHash &&
+		m.Rehash == c.Rehash &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_ChangeInput = wire.NewType()
@@ -3844,6 +4201,11 @@ func (m *ChangeInput) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *ChangeInput) EqualWire(other proto.Message) bool {
+	c, ok := other.(*ChangeInput)
+	return ok && m.equalWire(c)
 }
 
 func (m *ChangeInput) mergeWire(h *wire.Heap, s string, o wire.Mode) *ChangeInput {
@@ -4062,6 +4424,45 @@ func (m *ChangeInput) copyWire(h *wire.Heap, o wire.Mode) *ChangeInput {
 	return c
 }
 
+func (m *ChangeInput) equalWire(c *ChangeInput) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	switch x := m.Change.(type) {
+	case nil:
+		if c.Change != nil {
+			return false
+		}
+	case *ChangeInput_Password_:
+		if y, _ := c.Change.(*ChangeInput_Password_); x == nil || y == nil || !(x.Password.equalWire(y.Password)) {
+			return false
+		}
+	case *ChangeInput_Email_:
+		if y, _ := c.Change.(*ChangeInput_Email_); x == nil || y == nil || !(x.Email.equalWire(y.Email)) {
+			return false
+		}
+	case *ChangeInput_Name:
+		if y, _ := c.Change.(*ChangeInput_Name); x == nil || y == nil || !(x.Name == y.Name) {
+			return false
+		}
+	case *ChangeInput_Unlink:
+		if y, _ := c.Change.(*ChangeInput_Unlink); x == nil || y == nil || !(x.Unlink == y.Unlink) {
+			return false
+		}
+	case *ChangeInput_Delete:
+		if y, _ := c.Change.(*ChangeInput_Delete); x == nil || y == nil || !(x.Delete.equalWire(y.Delete)) {
+			return false
+		}
+	case *ChangeInput_Check:
+		if y, _ := c.Change.(*ChangeInput_Check); x == nil || y == nil || !(x.Check.equalWire(y.Check)) {
+			return false
+		}
+	}
+	return m.Token.equalWire(c.Token) &&
+		m.Guess.equalWire(c.Guess) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_ChangeInput_Password = wire.NewType()
 
 func (m *ChangeInput_Password) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -4118,6 +4519,11 @@ func (m *ChangeInput_Password) CopyWire(h *wire.Heap, check bool) proto.Message 
 		return r
 	}
 	return nil
+}
+
+func (m *ChangeInput_Password) EqualWire(other proto.Message) bool {
+	c, ok := other.(*ChangeInput_Password)
+	return ok && m.equalWire(c)
 }
 
 func (m *ChangeInput_Password) mergeWire(h *wire.Heap, s string, o wire.Mode) *ChangeInput_Password {
@@ -4179,6 +4585,15 @@ func (m *ChangeInput_Password) copyWire(h *wire.Heap, o wire.Mode) *ChangeInput_
 	return c
 }
 
+func (m *ChangeInput_Password) equalWire(c *ChangeInput_Password) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Hash == c.Hash &&
+		m.Login.equalWire(c.Login) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_ChangeInput_Email = wire.NewType()
 
 func (m *ChangeInput_Email) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -4233,6 +4648,11 @@ func (m *ChangeInput_Email) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *ChangeInput_Email) EqualWire(other proto.Message) bool {
+	c, ok := other.(*ChangeInput_Email)
+	return ok && m.equalWire(c)
+}
+
 func (m *ChangeInput_Email) mergeWire(h *wire.Heap, s string, o wire.Mode) *ChangeInput_Email {
 	if m == nil {
 		if m = (*ChangeInput_Email)(h.Take(wireType_ChangeInput_Email, unsafe.Sizeof(*m))); m == nil {
@@ -4282,6 +4702,15 @@ func (m *ChangeInput_Email) copyWire(h *wire.Heap, o wire.Mode) *ChangeInput_Ema
 	return c
 }
 
+func (m *ChangeInput_Email) equalWire(c *ChangeInput_Email) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Email == c.Email &&
+		string(m.Link) == string(c.Link) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_ChangeInput_Nothing = wire.NewType()
 
 func (m *ChangeInput_Nothing) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -4320,6 +4749,11 @@ func (m *ChangeInput_Nothing) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *ChangeInput_Nothing) EqualWire(other proto.Message) bool {
+	c, ok := other.(*ChangeInput_Nothing)
+	return ok && m.equalWire(c)
+}
+
 func (m *ChangeInput_Nothing) mergeWire(h *wire.Heap, s string, o wire.Mode) *ChangeInput_Nothing {
 	if m == nil {
 		if m = (*ChangeInput_Nothing)(h.Take(wireType_ChangeInput_Nothing, unsafe.Sizeof(*m))); m == nil {
@@ -4346,6 +4780,13 @@ func (m *ChangeInput_Nothing) copyWire(h *wire.Heap, o wire.Mode) *ChangeInput_N
 		h.Count(0)
 	}
 	return c
+}
+
+func (m *ChangeInput_Nothing) equalWire(c *ChangeInput_Nothing) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_IdentityInput = wire.NewType()
@@ -4473,6 +4914,11 @@ func (m *IdentityInput) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *IdentityInput) EqualWire(other proto.Message) bool {
+	c, ok := other.(*IdentityInput)
+	return ok && m.equalWire(c)
 }
 
 func (m *IdentityInput) mergeWire(h *wire.Heap, s string, o wire.Mode) *IdentityInput {
@@ -4634,6 +5080,21 @@ func (m *IdentityInput) copyWire(h *wire.Heap, o wire.Mode) *IdentityInput {
 	return c
 }
 
+func (m *IdentityInput) equalWire(c *IdentityInput) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Identity.equalWire(c.Identity) &&
+		m.Email == c.Email &&
+		m.Authoritative == c.Authoritative &&
+		m.AgeSeconds == c.AgeSeconds &&
+		m.Token.equalWire(c.Token) &&
+		m.Login.equalWire(c.Login) &&
+		maps.Equal(m.Details, c.Details) &&
+		string(m.Link) == string(c.Link) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_RefreshInput = wire.NewType()
 
 func (m *RefreshInput) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -4692,6 +5153,11 @@ func (m *RefreshInput) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *RefreshInput) EqualWire(other proto.Message) bool {
+	c, ok := other.(*RefreshInput)
+	return ok && m.equalWire(c)
+}
+
 func (m *RefreshInput) mergeWire(h *wire.Heap, s string, o wire.Mode) *RefreshInput {
 	if m == nil {
 		if m = (*RefreshInput)(h.Take(wireType_RefreshInput, unsafe.Sizeof(*m))); m == nil {
@@ -4744,6 +5210,15 @@ func (m *RefreshInput) copyWire(h *wire.Heap, o wire.Mode) *RefreshInput {
 		c.Next = h.CopyBytes(m.Next, o)
 	}
 	return c
+}
+
+func (m *RefreshInput) equalWire(c *RefreshInput) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Token.equalWire(c.Token) &&
+		string(m.Next) == string(c.Next) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_LogOutInput = wire.NewType()
@@ -4802,6 +5277,11 @@ func (m *LogOutInput) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *LogOutInput) EqualWire(other proto.Message) bool {
+	c, ok := other.(*LogOutInput)
+	return ok && m.equalWire(c)
+}
+
 func (m *LogOutInput) mergeWire(h *wire.Heap, s string, o wire.Mode) *LogOutInput {
 	if m == nil {
 		if m = (*LogOutInput)(h.Take(wireType_LogOutInput, unsafe.Sizeof(*m))); m == nil {
@@ -4856,6 +5336,15 @@ func (m *LogOutInput) copyWire(h *wire.Heap, o wire.Mode) *LogOutInput {
 		}
 	}
 	return c
+}
+
+func (m *LogOutInput) equalWire(c *LogOutInput) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Token.equalWire(c.Token) &&
+		m.Everywhere == c.Everywhere &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_MailInput = wire.NewType()
@@ -4926,6 +5415,11 @@ func (m *MailInput) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *MailInput) EqualWire(other proto.Message) bool {
+	c, ok := other.(*MailInput)
+	return ok && m.equalWire(c)
+}
+
 func (m *MailInput) mergeWire(h *wire.Heap, s string, o wire.Mode) *MailInput {
 	if m == nil {
 		if m = (*MailInput)(h.Take(wireType_MailInput, unsafe.Sizeof(*m))); m == nil {
@@ -4994,6 +5488,17 @@ func (m *MailInput) copyWire(h *wire.Heap, o wire.Mode) *MailInput {
 		c.Hash = h.CopyBytes(m.Hash, o)
 	}
 	return c
+}
+
+func (m *MailInput) equalWire(c *MailInput) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Email == c.Email &&
+		m.Account == c.Account &&
+		m.Purpose == c.Purpose &&
+		string(m.Hash) == string(c.Hash) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_PresentedLink = wire.NewType()
@@ -5076,6 +5581,11 @@ func (m *PresentedLink) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *PresentedLink) EqualWire(other proto.Message) bool {
+	c, ok := other.(*PresentedLink)
+	return ok && m.equalWire(c)
 }
 
 func (m *PresentedLink) mergeWire(h *wire.Heap, s string, o wire.Mode) *PresentedLink {
@@ -5163,6 +5673,18 @@ func (m *PresentedLink) copyWire(h *wire.Heap, o wire.Mode) *PresentedLink {
 	return c
 }
 
+func (m *PresentedLink) equalWire(c *PresentedLink) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Account == c.Account &&
+		m.Mailbox == c.Mailbox &&
+		string(m.Hash) == string(c.Hash) &&
+		string(m.Device) == string(c.Device) &&
+		m.Token.equalWire(c.Token) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_ResetInput = wire.NewType()
 
 func (m *ResetInput) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -5231,6 +5753,11 @@ func (m *ResetInput) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *ResetInput) EqualWire(other proto.Message) bool {
+	c, ok := other.(*ResetInput)
+	return ok && m.equalWire(c)
 }
 
 func (m *ResetInput) mergeWire(h *wire.Heap, s string, o wire.Mode) *ResetInput {
@@ -5307,6 +5834,16 @@ func (m *ResetInput) copyWire(h *wire.Heap, o wire.Mode) *ResetInput {
 		}
 	}
 	return c
+}
+
+func (m *ResetInput) equalWire(c *ResetInput) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Link.equalWire(c.Link) &&
+		m.PasswordHash == c.PasswordHash &&
+		m.Login.equalWire(c.Login) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Outcome = wire.NewType()
@@ -5445,6 +5982,11 @@ func (m *Outcome) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Outcome) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Outcome)
+	return ok && m.equalWire(c)
 }
 
 func (m *Outcome) mergeWire(h *wire.Heap, s string, o wire.Mode) *Outcome {
@@ -5632,4 +6174,24 @@ func (m *Outcome) copyWire(h *wire.Heap, o wire.Mode) *Outcome {
 		c.Ended = list
 	}
 	return c
+}
+
+func (m *Outcome) equalWire(c *Outcome) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Refusal == c.Refusal &&
+		m.WaitMs == c.WaitMs &&
+		m.User.equalWire(c.User) &&
+		wire.EqualTimestamp(m.AccessExpires, c.AccessExpires) &&
+		m.Rotated == c.Rotated &&
+		slices.EqualFunc(m.Ended, c.Ended, func(x, y *Revocation) bool { return x.equalWire(y) }) &&
+		m.PasswordHash == c.PasswordHash &&
+		m.KnownDevice == c.KnownDevice &&
+		m.Taken == c.Taken &&
+		m.Displaced == c.Displaced &&
+		m.FormerEmail == c.FormerEmail &&
+		m.Linked == c.Linked &&
+		m.LinkStored == c.LinkStored &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

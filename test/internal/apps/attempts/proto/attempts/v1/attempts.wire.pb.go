@@ -70,6 +70,11 @@ func (m *Guarded) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Guarded) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Guarded)
+	return ok && m.equalWire(c)
+}
+
 func (m *Guarded) mergeWire(h *wire.Heap, s string, o wire.Mode) *Guarded {
 	if m == nil {
 		if m = (*Guarded)(h.Take(wireType_Guarded, unsafe.Sizeof(*m))); m == nil {
@@ -133,6 +138,16 @@ func (m *Guarded) copyWire(h *wire.Heap, o wire.Mode) *Guarded {
 	return c
 }
 
+func (m *Guarded) equalWire(c *Guarded) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Attempts == c.Attempts &&
+		m.PasswordHash == c.PasswordHash &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Credentials = wire.NewType()
 
 func (m *Credentials) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -187,6 +202,11 @@ func (m *Credentials) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Credentials) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Credentials)
+	return ok && m.equalWire(c)
+}
+
 func (m *Credentials) mergeWire(h *wire.Heap, s string, o wire.Mode) *Credentials {
 	if m == nil {
 		if m = (*Credentials)(h.Take(wireType_Credentials, unsafe.Sizeof(*m))); m == nil {
@@ -239,4 +259,13 @@ func (m *Credentials) copyWire(h *wire.Heap, o wire.Mode) *Credentials {
 		}
 	}
 	return c
+}
+
+func (m *Credentials) equalWire(c *Credentials) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Name == c.Name &&
+		m.Password == c.Password &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

@@ -62,6 +62,11 @@ func (m *Account) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Account) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Account)
+	return ok && m.equalWire(c)
+}
+
 func (m *Account) mergeWire(h *wire.Heap, s string, o wire.Mode) *Account {
 	if m == nil {
 		if m = (*Account)(h.Take(wireType_Account, unsafe.Sizeof(*m))); m == nil {
@@ -111,6 +116,15 @@ func (m *Account) copyWire(h *wire.Heap, o wire.Mode) *Account {
 		}
 	}
 	return c
+}
+
+func (m *Account) equalWire(c *Account) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Balance == c.Balance &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Wallet = wire.NewType()
@@ -169,6 +183,11 @@ func (m *Wallet) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Wallet) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Wallet)
+	return ok && m.equalWire(c)
 }
 
 func (m *Wallet) mergeWire(h *wire.Heap, s string, o wire.Mode) *Wallet {
@@ -231,6 +250,16 @@ func (m *Wallet) copyWire(h *wire.Heap, o wire.Mode) *Wallet {
 	return c
 }
 
+func (m *Wallet) equalWire(c *Wallet) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Balance == c.Balance &&
+		m.Payments == c.Payments &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Amount = wire.NewType()
 
 func (m *Amount) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -275,6 +304,11 @@ func (m *Amount) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Amount) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Amount)
+	return ok && m.equalWire(c)
+}
+
 func (m *Amount) mergeWire(h *wire.Heap, s string, o wire.Mode) *Amount {
 	if m == nil {
 		if m = (*Amount)(h.Take(wireType_Amount, unsafe.Sizeof(*m))); m == nil {
@@ -312,6 +346,14 @@ func (m *Amount) copyWire(h *wire.Heap, o wire.Mode) *Amount {
 		h.Count(11)
 	}
 	return c
+}
+
+func (m *Amount) equalWire(c *Amount) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Value == c.Value &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_TransferRequest = wire.NewType()
@@ -372,6 +414,11 @@ func (m *TransferRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *TransferRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*TransferRequest)
+	return ok && m.equalWire(c)
 }
 
 func (m *TransferRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *TransferRequest {
@@ -435,6 +482,16 @@ func (m *TransferRequest) copyWire(h *wire.Heap, o wire.Mode) *TransferRequest {
 		}
 	}
 	return c
+}
+
+func (m *TransferRequest) equalWire(c *TransferRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.From == c.From &&
+		m.To == c.To &&
+		m.Amount == c.Amount &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_PayRequest = wire.NewType()
@@ -503,6 +560,11 @@ func (m *PayRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *PayRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*PayRequest)
+	return ok && m.equalWire(c)
 }
 
 func (m *PayRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *PayRequest {
@@ -578,4 +640,16 @@ func (m *PayRequest) copyWire(h *wire.Heap, o wire.Mode) *PayRequest {
 		h.Count(55)
 	}
 	return c
+}
+
+func (m *PayRequest) equalWire(c *PayRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Realm == c.Realm &&
+		m.From == c.From &&
+		m.ToRealm == c.ToRealm &&
+		m.To == c.To &&
+		m.Amount == c.Amount &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

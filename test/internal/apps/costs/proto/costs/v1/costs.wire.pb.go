@@ -7,6 +7,7 @@ import (
 	wire "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 	proto "google.golang.org/protobuf/proto"
+	slices "slices"
 	unsafe "unsafe"
 )
 
@@ -62,6 +63,11 @@ func (m *Counter) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Counter) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Counter)
+	return ok && m.equalWire(c)
+}
+
 func (m *Counter) mergeWire(h *wire.Heap, s string, o wire.Mode) *Counter {
 	if m == nil {
 		if m = (*Counter)(h.Take(wireType_Counter, unsafe.Sizeof(*m))); m == nil {
@@ -111,6 +117,15 @@ func (m *Counter) copyWire(h *wire.Heap, o wire.Mode) *Counter {
 		}
 	}
 	return c
+}
+
+func (m *Counter) equalWire(c *Counter) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Value == c.Value &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Invoice = wire.NewType()
@@ -165,6 +180,11 @@ func (m *Invoice) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Invoice) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Invoice)
+	return ok && m.equalWire(c)
+}
+
 func (m *Invoice) mergeWire(h *wire.Heap, s string, o wire.Mode) *Invoice {
 	if m == nil {
 		if m = (*Invoice)(h.Take(wireType_Invoice, unsafe.Sizeof(*m))); m == nil {
@@ -214,6 +234,15 @@ func (m *Invoice) copyWire(h *wire.Heap, o wire.Mode) *Invoice {
 		}
 	}
 	return c
+}
+
+func (m *Invoice) equalWire(c *Invoice) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Amount == c.Amount &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Product = wire.NewType()
@@ -274,6 +303,11 @@ func (m *Product) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Product) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Product)
+	return ok && m.equalWire(c)
 }
 
 func (m *Product) mergeWire(h *wire.Heap, s string, o wire.Mode) *Product {
@@ -339,6 +373,16 @@ func (m *Product) copyWire(h *wire.Heap, o wire.Mode) *Product {
 	return c
 }
 
+func (m *Product) equalWire(c *Product) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Name == c.Name &&
+		m.Price == c.Price &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Article = wire.NewType()
 
 func (m *Article) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -397,6 +441,11 @@ func (m *Article) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Article) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Article)
+	return ok && m.equalWire(c)
 }
 
 func (m *Article) mergeWire(h *wire.Heap, s string, o wire.Mode) *Article {
@@ -460,6 +509,16 @@ func (m *Article) copyWire(h *wire.Heap, o wire.Mode) *Article {
 		}
 	}
 	return c
+}
+
+func (m *Article) equalWire(c *Article) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Views == c.Views &&
+		m.Body == c.Body &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Score = wire.NewType()
@@ -526,6 +585,11 @@ func (m *Score) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Score) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Score)
+	return ok && m.equalWire(c)
 }
 
 func (m *Score) mergeWire(h *wire.Heap, s string, o wire.Mode) *Score {
@@ -600,6 +664,17 @@ func (m *Score) copyWire(h *wire.Heap, o wire.Mode) *Score {
 	return c
 }
 
+func (m *Score) equalWire(c *Score) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Board == c.Board &&
+		m.Points == c.Points &&
+		m.Games == c.Games &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Member = wire.NewType()
 
 func (m *Member) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -652,6 +727,11 @@ func (m *Member) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Member) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Member)
+	return ok && m.equalWire(c)
+}
+
 func (m *Member) mergeWire(h *wire.Heap, s string, o wire.Mode) *Member {
 	if m == nil {
 		if m = (*Member)(h.Take(wireType_Member, unsafe.Sizeof(*m))); m == nil {
@@ -701,6 +781,15 @@ func (m *Member) copyWire(h *wire.Heap, o wire.Mode) *Member {
 		}
 	}
 	return c
+}
+
+func (m *Member) equalWire(c *Member) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Role == c.Role &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Notice = wire.NewType()
@@ -763,6 +852,11 @@ func (m *Notice) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Notice) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Notice)
+	return ok && m.equalWire(c)
 }
 
 func (m *Notice) mergeWire(h *wire.Heap, s string, o wire.Mode) *Notice {
@@ -831,6 +925,16 @@ func (m *Notice) copyWire(h *wire.Heap, o wire.Mode) *Notice {
 	return c
 }
 
+func (m *Notice) equalWire(c *Notice) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Club == c.Club &&
+		m.Text == c.Text &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Key = wire.NewType()
 
 func (m *Key) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -877,6 +981,11 @@ func (m *Key) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Key) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Key)
+	return ok && m.equalWire(c)
+}
+
 func (m *Key) mergeWire(h *wire.Heap, s string, o wire.Mode) *Key {
 	if m == nil {
 		if m = (*Key)(h.Take(wireType_Key, unsafe.Sizeof(*m))); m == nil {
@@ -917,6 +1026,14 @@ func (m *Key) copyWire(h *wire.Heap, o wire.Mode) *Key {
 		}
 	}
 	return c
+}
+
+func (m *Key) equalWire(c *Key) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Number = wire.NewType()
@@ -963,6 +1080,11 @@ func (m *Number) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Number) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Number)
+	return ok && m.equalWire(c)
+}
+
 func (m *Number) mergeWire(h *wire.Heap, s string, o wire.Mode) *Number {
 	if m == nil {
 		if m = (*Number)(h.Take(wireType_Number, unsafe.Sizeof(*m))); m == nil {
@@ -1000,6 +1122,14 @@ func (m *Number) copyWire(h *wire.Heap, o wire.Mode) *Number {
 		h.Count(11)
 	}
 	return c
+}
+
+func (m *Number) equalWire(c *Number) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Value == c.Value &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_ScoreList = wire.NewType()
@@ -1050,6 +1180,11 @@ func (m *ScoreList) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *ScoreList) EqualWire(other proto.Message) bool {
+	c, ok := other.(*ScoreList)
+	return ok && m.equalWire(c)
 }
 
 func (m *ScoreList) mergeWire(h *wire.Heap, s string, o wire.Mode) *ScoreList {
@@ -1109,6 +1244,14 @@ func (m *ScoreList) copyWire(h *wire.Heap, o wire.Mode) *ScoreList {
 	return c
 }
 
+func (m *ScoreList) equalWire(c *ScoreList) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.EqualFunc(m.Scores, c.Scores, func(x, y *Score) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Range = wire.NewType()
 
 func (m *Range) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1159,6 +1302,11 @@ func (m *Range) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Range) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Range)
+	return ok && m.equalWire(c)
+}
+
 func (m *Range) mergeWire(h *wire.Heap, s string, o wire.Mode) *Range {
 	if m == nil {
 		if m = (*Range)(h.Take(wireType_Range, unsafe.Sizeof(*m))); m == nil {
@@ -1205,4 +1353,13 @@ func (m *Range) copyWire(h *wire.Heap, o wire.Mode) *Range {
 		h.Count(22)
 	}
 	return c
+}
+
+func (m *Range) equalWire(c *Range) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.First == c.First &&
+		m.Count == c.Count &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

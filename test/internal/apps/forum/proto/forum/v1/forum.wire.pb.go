@@ -87,6 +87,11 @@ func (m *Article) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Article) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Article)
+	return ok && m.equalWire(c)
+}
+
 func (m *Article) mergeWire(h *wire.Heap, s string, o wire.Mode) *Article {
 	if m == nil {
 		if m = (*Article)(h.Take(wireType_Article, unsafe.Sizeof(*m))); m == nil {
@@ -185,6 +190,18 @@ func (m *Article) copyWire(h *wire.Heap, o wire.Mode) *Article {
 	return c
 }
 
+func (m *Article) equalWire(c *Article) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Author == c.Author &&
+		slices.Equal(m.Tags, c.Tags) &&
+		m.Draft == c.Draft &&
+		m.Stamp == c.Stamp &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Note = wire.NewType()
 
 func (m *Note) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -245,6 +262,11 @@ func (m *Note) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Note) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Note)
+	return ok && m.equalWire(c)
 }
 
 func (m *Note) mergeWire(h *wire.Heap, s string, o wire.Mode) *Note {
@@ -313,6 +335,16 @@ func (m *Note) copyWire(h *wire.Heap, o wire.Mode) *Note {
 	return c
 }
 
+func (m *Note) equalWire(c *Note) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Author == c.Author &&
+		m.Text == c.Text &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Member = wire.NewType()
 
 func (m *Member) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -367,6 +399,11 @@ func (m *Member) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Member) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Member)
+	return ok && m.equalWire(c)
+}
+
 func (m *Member) mergeWire(h *wire.Heap, s string, o wire.Mode) *Member {
 	if m == nil {
 		if m = (*Member)(h.Take(wireType_Member, unsafe.Sizeof(*m))); m == nil {
@@ -419,6 +456,15 @@ func (m *Member) copyWire(h *wire.Heap, o wire.Mode) *Member {
 		}
 	}
 	return c
+}
+
+func (m *Member) equalWire(c *Member) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Role == c.Role &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Content = wire.NewType()
@@ -493,6 +539,11 @@ func (m *Content) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Content) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Content)
+	return ok && m.equalWire(c)
 }
 
 func (m *Content) mergeWire(h *wire.Heap, s string, o wire.Mode) *Content {
@@ -606,6 +657,16 @@ func (m *Content) copyWire(h *wire.Heap, o wire.Mode) *Content {
 	return c
 }
 
+func (m *Content) equalWire(c *Content) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.EqualFunc(m.Articles, c.Articles, func(x, y *Article) bool { return x.equalWire(y) }) &&
+		slices.EqualFunc(m.Notes, c.Notes, func(x, y *Note) bool { return x.equalWire(y) }) &&
+		slices.EqualFunc(m.Members, c.Members, func(x, y *Member) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_EditRequest = wire.NewType()
 
 func (m *EditRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -662,6 +723,11 @@ func (m *EditRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *EditRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*EditRequest)
+	return ok && m.equalWire(c)
 }
 
 func (m *EditRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *EditRequest {
@@ -722,6 +788,16 @@ func (m *EditRequest) copyWire(h *wire.Heap, o wire.Mode) *EditRequest {
 		}
 	}
 	return c
+}
+
+func (m *EditRequest) equalWire(c *EditRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Tags == c.Tags &&
+		m.Echo == c.Echo &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Question = wire.NewType()
@@ -792,6 +868,11 @@ func (m *Question) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Question) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Question)
+	return ok && m.equalWire(c)
 }
 
 func (m *Question) mergeWire(h *wire.Heap, s string, o wire.Mode) *Question {
@@ -905,6 +986,17 @@ func (m *Question) copyWire(h *wire.Heap, o wire.Mode) *Question {
 	return c
 }
 
+func (m *Question) equalWire(c *Question) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.Equal(m.Show, c.Show) &&
+		slices.Equal(m.Count, c.Count) &&
+		slices.Equal(m.Orgs, c.Orgs) &&
+		m.Text == c.Text &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Answer = wire.NewType()
 
 func (m *Answer) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -967,6 +1059,11 @@ func (m *Answer) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Answer) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Answer)
+	return ok && m.equalWire(c)
 }
 
 func (m *Answer) mergeWire(h *wire.Heap, s string, o wire.Mode) *Answer {
@@ -1056,4 +1153,14 @@ func (m *Answer) copyWire(h *wire.Heap, o wire.Mode) *Answer {
 		c.Orgs = list
 	}
 	return c
+}
+
+func (m *Answer) equalWire(c *Answer) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.EqualFunc(m.Articles, c.Articles, func(x, y *Article) bool { return x.equalWire(y) }) &&
+		m.Stamps == c.Stamps &&
+		slices.Equal(m.Orgs, c.Orgs) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

@@ -7,6 +7,8 @@ import (
 	wire "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 	proto "google.golang.org/protobuf/proto"
+	maps "maps"
+	slices "slices"
 	unsafe "unsafe"
 )
 
@@ -86,6 +88,11 @@ func (m *Note) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Note) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Note)
+	return ok && m.equalWire(c)
 }
 
 func (m *Note) mergeWire(h *wire.Heap, s string, o wire.Mode) *Note {
@@ -178,6 +185,18 @@ func (m *Note) copyWire(h *wire.Heap, o wire.Mode) *Note {
 	return c
 }
 
+func (m *Note) equalWire(c *Note) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Owner == c.Owner &&
+		m.Tenant == c.Tenant &&
+		m.Text == c.Text &&
+		m.Alias == c.Alias &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Profile = wire.NewType()
 
 func (m *Profile) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -260,6 +279,11 @@ func (m *Profile) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Profile) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Profile)
+	return ok && m.equalWire(c)
 }
 
 func (m *Profile) mergeWire(h *wire.Heap, s string, o wire.Mode) *Profile {
@@ -361,6 +385,19 @@ func (m *Profile) copyWire(h *wire.Heap, o wire.Mode) *Profile {
 	return c
 }
 
+func (m *Profile) equalWire(c *Profile) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Owner == c.Owner &&
+		m.Tenant == c.Tenant &&
+		m.Title == c.Title &&
+		m.Salary == c.Salary &&
+		m.Draft == c.Draft &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Board = wire.NewType()
 
 func (m *Board) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -441,6 +478,11 @@ func (m *Board) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Board) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Board)
+	return ok && m.equalWire(c)
 }
 
 func (m *Board) mergeWire(h *wire.Heap, s string, o wire.Mode) *Board {
@@ -538,6 +580,18 @@ func (m *Board) copyWire(h *wire.Heap, o wire.Mode) *Board {
 	return c
 }
 
+func (m *Board) equalWire(c *Board) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Tenant == c.Tenant &&
+		m.Topic == c.Topic &&
+		m.Rating == c.Rating &&
+		wire.EqualAny(m.Pinned, c.Pinned) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Ledger = wire.NewType()
 
 func (m *Ledger) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -590,6 +644,11 @@ func (m *Ledger) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Ledger) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Ledger)
+	return ok && m.equalWire(c)
 }
 
 func (m *Ledger) mergeWire(h *wire.Heap, s string, o wire.Mode) *Ledger {
@@ -646,6 +705,15 @@ func (m *Ledger) copyWire(h *wire.Heap, o wire.Mode) *Ledger {
 	return c
 }
 
+func (m *Ledger) equalWire(c *Ledger) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Entry == c.Entry &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Setting = wire.NewType()
 
 func (m *Setting) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -698,6 +766,11 @@ func (m *Setting) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Setting) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Setting)
+	return ok && m.equalWire(c)
 }
 
 func (m *Setting) mergeWire(h *wire.Heap, s string, o wire.Mode) *Setting {
@@ -754,6 +827,15 @@ func (m *Setting) copyWire(h *wire.Heap, o wire.Mode) *Setting {
 	return c
 }
 
+func (m *Setting) equalWire(c *Setting) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Value == c.Value &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Ref = wire.NewType()
 
 func (m *Ref) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -800,6 +882,11 @@ func (m *Ref) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Ref) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Ref)
+	return ok && m.equalWire(c)
+}
+
 func (m *Ref) mergeWire(h *wire.Heap, s string, o wire.Mode) *Ref {
 	if m == nil {
 		if m = (*Ref)(h.Take(wireType_Ref, unsafe.Sizeof(*m))); m == nil {
@@ -840,6 +927,14 @@ func (m *Ref) copyWire(h *wire.Heap, o wire.Mode) *Ref {
 		}
 	}
 	return c
+}
+
+func (m *Ref) equalWire(c *Ref) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Text = wire.NewType()
@@ -888,6 +983,11 @@ func (m *Text) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Text) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Text)
+	return ok && m.equalWire(c)
+}
+
 func (m *Text) mergeWire(h *wire.Heap, s string, o wire.Mode) *Text {
 	if m == nil {
 		if m = (*Text)(h.Take(wireType_Text, unsafe.Sizeof(*m))); m == nil {
@@ -928,6 +1028,14 @@ func (m *Text) copyWire(h *wire.Heap, o wire.Mode) *Text {
 		}
 	}
 	return c
+}
+
+func (m *Text) equalWire(c *Text) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Value == c.Value &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_UpdateNoteRequest = wire.NewType()
@@ -992,6 +1100,11 @@ func (m *UpdateNoteRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *UpdateNoteRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*UpdateNoteRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *UpdateNoteRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *UpdateNoteRequest {
 	if m == nil {
 		if m = (*UpdateNoteRequest)(h.Take(wireType_UpdateNoteRequest, unsafe.Sizeof(*m))); m == nil {
@@ -1054,6 +1167,15 @@ func (m *UpdateNoteRequest) copyWire(h *wire.Heap, o wire.Mode) *UpdateNoteReque
 		}
 	}
 	return c
+}
+
+func (m *UpdateNoteRequest) equalWire(c *UpdateNoteRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Note.equalWire(c.Note) &&
+		wire.EqualFieldMask(m.UpdateMask, c.UpdateMask) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Dossier = wire.NewType()
@@ -1157,6 +1279,11 @@ func (m *Dossier) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Dossier) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Dossier)
+	return ok && m.equalWire(c)
 }
 
 func (m *Dossier) mergeWire(h *wire.Heap, s string, o wire.Mode) *Dossier {
@@ -1293,4 +1420,15 @@ func (m *Dossier) copyWire(h *wire.Heap, o wire.Mode) *Dossier {
 		}
 	}
 	return c
+}
+
+func (m *Dossier) equalWire(c *Dossier) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Note.equalWire(c.Note) &&
+		slices.EqualFunc(m.Profiles, c.Profiles, func(x, y *Profile) bool { return x.equalWire(y) }) &&
+		maps.EqualFunc(m.Boards, c.Boards, func(x, y *Board) bool { return x.equalWire(y) }) &&
+		wire.EqualAny(m.Ledger, c.Ledger) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

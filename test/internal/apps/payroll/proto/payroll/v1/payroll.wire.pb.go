@@ -7,6 +7,7 @@ import (
 	wire "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 	proto "google.golang.org/protobuf/proto"
+	slices "slices"
 	unsafe "unsafe"
 )
 
@@ -108,6 +109,11 @@ func (m *Employee) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Employee) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Employee)
+	return ok && m.equalWire(c)
 }
 
 func (m *Employee) mergeWire(h *wire.Heap, s string, o wire.Mode) *Employee {
@@ -241,6 +247,20 @@ func (m *Employee) copyWire(h *wire.Heap, o wire.Mode) *Employee {
 	return c
 }
 
+func (m *Employee) equalWire(c *Employee) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Owner == c.Owner &&
+		m.Title == c.Title &&
+		m.TaxNumber == c.TaxNumber &&
+		m.Salary == c.Salary &&
+		m.Account.equalWire(c.Account) &&
+		slices.EqualFunc(m.FormerAccounts, c.FormerAccounts, func(x, y *Account) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Account = wire.NewType()
 
 func (m *Account) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -293,6 +313,11 @@ func (m *Account) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Account) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Account)
+	return ok && m.equalWire(c)
 }
 
 func (m *Account) mergeWire(h *wire.Heap, s string, o wire.Mode) *Account {
@@ -349,6 +374,15 @@ func (m *Account) copyWire(h *wire.Heap, o wire.Mode) *Account {
 	return c
 }
 
+func (m *Account) equalWire(c *Account) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Bank == c.Bank &&
+		m.Number == c.Number &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Ref = wire.NewType()
 
 func (m *Ref) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -395,6 +429,11 @@ func (m *Ref) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Ref) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Ref)
+	return ok && m.equalWire(c)
+}
+
 func (m *Ref) mergeWire(h *wire.Heap, s string, o wire.Mode) *Ref {
 	if m == nil {
 		if m = (*Ref)(h.Take(wireType_Ref, unsafe.Sizeof(*m))); m == nil {
@@ -435,6 +474,14 @@ func (m *Ref) copyWire(h *wire.Heap, o wire.Mode) *Ref {
 		}
 	}
 	return c
+}
+
+func (m *Ref) equalWire(c *Ref) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_UpdateEmployeeRequest = wire.NewType()
@@ -499,6 +546,11 @@ func (m *UpdateEmployeeRequest) CopyWire(h *wire.Heap, check bool) proto.Message
 	return nil
 }
 
+func (m *UpdateEmployeeRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*UpdateEmployeeRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *UpdateEmployeeRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *UpdateEmployeeRequest {
 	if m == nil {
 		if m = (*UpdateEmployeeRequest)(h.Take(wireType_UpdateEmployeeRequest, unsafe.Sizeof(*m))); m == nil {
@@ -561,4 +613,13 @@ func (m *UpdateEmployeeRequest) copyWire(h *wire.Heap, o wire.Mode) *UpdateEmplo
 		}
 	}
 	return c
+}
+
+func (m *UpdateEmployeeRequest) equalWire(c *UpdateEmployeeRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Employee.equalWire(c.Employee) &&
+		wire.EqualFieldMask(m.UpdateMask, c.UpdateMask) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

@@ -7,6 +7,7 @@ import (
 	wire "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 	proto "google.golang.org/protobuf/proto"
+	slices "slices"
 	unsafe "unsafe"
 )
 
@@ -106,6 +107,11 @@ func (m *Profile) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Profile) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Profile)
+	return ok && m.equalWire(c)
+}
+
 func (m *Profile) mergeWire(h *wire.Heap, s string, o wire.Mode) *Profile {
 	if m == nil {
 		if m = (*Profile)(h.Take(wireType_Profile, unsafe.Sizeof(*m))); m == nil {
@@ -135,13 +141,12 @@ func (m *Profile) mergeWire(h *wire.Heap, s string, o wire.Mode) *Profile {
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x1a {
-			var e string
 			if o.Aliases() && wire.IsShort(s, i, t) {
-				e, i = wire.ReadShort(s, i, t)
+				e, after := wire.ReadShort(s, i, t)
+				m.Nickname, i = wire.NewString(h, e), after
 			} else {
-				e, i = h.ReadText(s, i+1, o)
+				m.Nickname, i = h.ReadOptionalText(s, i+1, o)
 			}
-			m.Nickname = wire.NewString(h, e)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x22 {
@@ -235,6 +240,19 @@ func (m *Profile) copyWire(h *wire.Heap, o wire.Mode) *Profile {
 	return c
 }
 
+func (m *Profile) equalWire(c *Profile) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Balance == c.Balance &&
+		wire.SameOptional(m.Nickname, c.Nickname) &&
+		wire.EqualStruct(m.Settings, c.Settings) &&
+		slices.EqualFunc(m.Cards, c.Cards, func(x, y *Card) bool { return x.equalWire(y) }) &&
+		m.Favorite.equalWire(c.Favorite) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Card = wire.NewType()
 
 func (m *Card) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -293,6 +311,11 @@ func (m *Card) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Card) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Card)
+	return ok && m.equalWire(c)
 }
 
 func (m *Card) mergeWire(h *wire.Heap, s string, o wire.Mode) *Card {
@@ -358,6 +381,16 @@ func (m *Card) copyWire(h *wire.Heap, o wire.Mode) *Card {
 	return c
 }
 
+func (m *Card) equalWire(c *Card) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Label == c.Label &&
+		m.Number == c.Number &&
+		m.Uses == c.Uses &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Amount = wire.NewType()
 
 func (m *Amount) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -402,6 +435,11 @@ func (m *Amount) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Amount) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Amount)
+	return ok && m.equalWire(c)
+}
+
 func (m *Amount) mergeWire(h *wire.Heap, s string, o wire.Mode) *Amount {
 	if m == nil {
 		if m = (*Amount)(h.Take(wireType_Amount, unsafe.Sizeof(*m))); m == nil {
@@ -439,4 +477,12 @@ func (m *Amount) copyWire(h *wire.Heap, o wire.Mode) *Amount {
 		h.Count(11)
 	}
 	return c
+}
+
+func (m *Amount) equalWire(c *Amount) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Value == c.Value &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

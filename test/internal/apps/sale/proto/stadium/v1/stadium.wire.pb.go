@@ -76,6 +76,11 @@ func (m *Event) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Event) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Event)
+	return ok && m.equalWire(c)
+}
+
 func (m *Event) mergeWire(h *wire.Heap, s string, o wire.Mode) *Event {
 	if m == nil {
 		if m = (*Event)(h.Take(wireType_Event, unsafe.Sizeof(*m))); m == nil {
@@ -146,6 +151,17 @@ func (m *Event) copyWire(h *wire.Heap, o wire.Mode) *Event {
 		}
 	}
 	return c
+}
+
+func (m *Event) equalWire(c *Event) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Title == c.Title &&
+		m.HoldSeconds == c.HoldSeconds &&
+		m.Fee == c.Fee &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Section = wire.NewType()
@@ -232,6 +248,11 @@ func (m *Section) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Section) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Section)
+	return ok && m.equalWire(c)
 }
 
 func (m *Section) mergeWire(h *wire.Heap, s string, o wire.Mode) *Section {
@@ -336,6 +357,20 @@ func (m *Section) copyWire(h *wire.Heap, o wire.Mode) *Section {
 	return c
 }
 
+func (m *Section) equalWire(c *Section) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.EventId == c.EventId &&
+		m.Name == c.Name &&
+		m.Rank == c.Rank &&
+		m.Price == c.Price &&
+		m.Capacity == c.Capacity &&
+		m.Free == c.Free &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Row = wire.NewType()
 
 func (m *Row) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -420,6 +455,11 @@ func (m *Row) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Row) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Row)
+	return ok && m.equalWire(c)
 }
 
 func (m *Row) mergeWire(h *wire.Heap, s string, o wire.Mode) *Row {
@@ -524,6 +564,20 @@ func (m *Row) copyWire(h *wire.Heap, o wire.Mode) *Row {
 	return c
 }
 
+func (m *Row) equalWire(c *Row) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.EventId == c.EventId &&
+		m.SectionId == c.SectionId &&
+		m.Rank == c.Rank &&
+		m.Width == c.Width &&
+		m.Taken == c.Taken &&
+		m.Fits == c.Fits &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Seat = wire.NewType()
 
 func (m *Seat) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -598,6 +652,11 @@ func (m *Seat) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Seat) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Seat)
+	return ok && m.equalWire(c)
 }
 
 func (m *Seat) mergeWire(h *wire.Heap, s string, o wire.Mode) *Seat {
@@ -685,6 +744,18 @@ func (m *Seat) copyWire(h *wire.Heap, o wire.Mode) *Seat {
 		}
 	}
 	return c
+}
+
+func (m *Seat) equalWire(c *Seat) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.EventId == c.EventId &&
+		m.SectionId == c.SectionId &&
+		m.State == c.State &&
+		m.OrderId == c.OrderId &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Order = wire.NewType()
@@ -807,6 +878,11 @@ func (m *Order) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Order) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Order)
+	return ok && m.equalWire(c)
 }
 
 func (m *Order) mergeWire(h *wire.Heap, s string, o wire.Mode) *Order {
@@ -964,6 +1040,24 @@ func (m *Order) copyWire(h *wire.Heap, o wire.Mode) *Order {
 	return c
 }
 
+func (m *Order) equalWire(c *Order) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.EventId == c.EventId &&
+		m.Buyer == c.Buyer &&
+		m.SectionId == c.SectionId &&
+		m.RowId == c.RowId &&
+		m.First == c.First &&
+		m.Count == c.Count &&
+		m.Amount == c.Amount &&
+		m.State == c.State &&
+		wire.EqualTimestamp(m.ExpiresAt, c.ExpiresAt) &&
+		m.PaymentId == c.PaymentId &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Waiter = wire.NewType()
 
 func (m *Waiter) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1048,6 +1142,11 @@ func (m *Waiter) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Waiter) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Waiter)
+	return ok && m.equalWire(c)
 }
 
 func (m *Waiter) mergeWire(h *wire.Heap, s string, o wire.Mode) *Waiter {
@@ -1151,6 +1250,19 @@ func (m *Waiter) copyWire(h *wire.Heap, o wire.Mode) *Waiter {
 	return c
 }
 
+func (m *Waiter) equalWire(c *Waiter) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.EventId == c.EventId &&
+		m.Buyer == c.Buyer &&
+		m.Count == c.Count &&
+		wire.EqualTimestamp(m.JoinedAt, c.JoinedAt) &&
+		m.Priority == c.Priority &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Ticket = wire.NewType()
 
 func (m *Ticket) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1219,6 +1331,11 @@ func (m *Ticket) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Ticket) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Ticket)
+	return ok && m.equalWire(c)
 }
 
 func (m *Ticket) mergeWire(h *wire.Heap, s string, o wire.Mode) *Ticket {
@@ -1299,6 +1416,17 @@ func (m *Ticket) copyWire(h *wire.Heap, o wire.Mode) *Ticket {
 	return c
 }
 
+func (m *Ticket) equalWire(c *Ticket) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Holder == c.Holder &&
+		m.OrderId == c.OrderId &&
+		m.Barcode == c.Barcode &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Count = wire.NewType()
 
 func (m *Count) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1343,6 +1471,11 @@ func (m *Count) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Count) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Count)
+	return ok && m.equalWire(c)
+}
+
 func (m *Count) mergeWire(h *wire.Heap, s string, o wire.Mode) *Count {
 	if m == nil {
 		if m = (*Count)(h.Take(wireType_Count, unsafe.Sizeof(*m))); m == nil {
@@ -1380,6 +1513,14 @@ func (m *Count) copyWire(h *wire.Heap, o wire.Mode) *Count {
 		h.Count(11)
 	}
 	return c
+}
+
+func (m *Count) equalWire(c *Count) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Value == c.Value &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Span = wire.NewType()
@@ -1432,6 +1573,11 @@ func (m *Span) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Span) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Span)
+	return ok && m.equalWire(c)
+}
+
 func (m *Span) mergeWire(h *wire.Heap, s string, o wire.Mode) *Span {
 	if m == nil {
 		if m = (*Span)(h.Take(wireType_Span, unsafe.Sizeof(*m))); m == nil {
@@ -1480,6 +1626,15 @@ func (m *Span) copyWire(h *wire.Heap, o wire.Mode) *Span {
 	return c
 }
 
+func (m *Span) equalWire(c *Span) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.First == c.First &&
+		m.Count == c.Count &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Card = wire.NewType()
 
 func (m *Card) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1526,6 +1681,11 @@ func (m *Card) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Card) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Card)
+	return ok && m.equalWire(c)
+}
+
 func (m *Card) mergeWire(h *wire.Heap, s string, o wire.Mode) *Card {
 	if m == nil {
 		if m = (*Card)(h.Take(wireType_Card, unsafe.Sizeof(*m))); m == nil {
@@ -1566,6 +1726,14 @@ func (m *Card) copyWire(h *wire.Heap, o wire.Mode) *Card {
 		}
 	}
 	return c
+}
+
+func (m *Card) equalWire(c *Card) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Token == c.Token &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Payment = wire.NewType()
@@ -1622,6 +1790,11 @@ func (m *Payment) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Payment) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Payment)
+	return ok && m.equalWire(c)
+}
+
 func (m *Payment) mergeWire(h *wire.Heap, s string, o wire.Mode) *Payment {
 	if m == nil {
 		if m = (*Payment)(h.Take(wireType_Payment, unsafe.Sizeof(*m))); m == nil {
@@ -1674,6 +1847,15 @@ func (m *Payment) copyWire(h *wire.Heap, o wire.Mode) *Payment {
 		}
 	}
 	return c
+}
+
+func (m *Payment) equalWire(c *Payment) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.OrderId == c.OrderId &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_AddSectionRequest = wire.NewType()
@@ -1736,6 +1918,11 @@ func (m *AddSectionRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *AddSectionRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*AddSectionRequest)
+	return ok && m.equalWire(c)
 }
 
 func (m *AddSectionRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *AddSectionRequest {
@@ -1803,6 +1990,16 @@ func (m *AddSectionRequest) copyWire(h *wire.Heap, o wire.Mode) *AddSectionReque
 	return c
 }
 
+func (m *AddSectionRequest) equalWire(c *AddSectionRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Section.equalWire(c.Section) &&
+		m.Rows == c.Rows &&
+		m.Width == c.Width &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_SeatsRequest = wire.NewType()
 
 func (m *SeatsRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1853,6 +2050,11 @@ func (m *SeatsRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *SeatsRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*SeatsRequest)
+	return ok && m.equalWire(c)
 }
 
 func (m *SeatsRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *SeatsRequest {
@@ -1906,6 +2108,15 @@ func (m *SeatsRequest) copyWire(h *wire.Heap, o wire.Mode) *SeatsRequest {
 	return c
 }
 
+func (m *SeatsRequest) equalWire(c *SeatsRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.EventId == c.EventId &&
+		m.Count == c.Count &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Place = wire.NewType()
 
 func (m *Place) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1950,6 +2161,11 @@ func (m *Place) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Place) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Place)
+	return ok && m.equalWire(c)
+}
+
 func (m *Place) mergeWire(h *wire.Heap, s string, o wire.Mode) *Place {
 	if m == nil {
 		if m = (*Place)(h.Take(wireType_Place, unsafe.Sizeof(*m))); m == nil {
@@ -1987,6 +2203,14 @@ func (m *Place) copyWire(h *wire.Heap, o wire.Mode) *Place {
 		h.Count(11)
 	}
 	return c
+}
+
+func (m *Place) equalWire(c *Place) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Position == c.Position &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_OrderRequest = wire.NewType()
@@ -2035,6 +2259,11 @@ func (m *OrderRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *OrderRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*OrderRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *OrderRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *OrderRequest {
 	if m == nil {
 		if m = (*OrderRequest)(h.Take(wireType_OrderRequest, unsafe.Sizeof(*m))); m == nil {
@@ -2075,6 +2304,14 @@ func (m *OrderRequest) copyWire(h *wire.Heap, o wire.Mode) *OrderRequest {
 		}
 	}
 	return c
+}
+
+func (m *OrderRequest) equalWire(c *OrderRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_CheckoutRequest = wire.NewType()
@@ -2131,6 +2368,11 @@ func (m *CheckoutRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *CheckoutRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*CheckoutRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *CheckoutRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *CheckoutRequest {
 	if m == nil {
 		if m = (*CheckoutRequest)(h.Take(wireType_CheckoutRequest, unsafe.Sizeof(*m))); m == nil {
@@ -2183,4 +2425,13 @@ func (m *CheckoutRequest) copyWire(h *wire.Heap, o wire.Mode) *CheckoutRequest {
 		}
 	}
 	return c
+}
+
+func (m *CheckoutRequest) equalWire(c *CheckoutRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.OrderId == c.OrderId &&
+		m.Card == c.Card &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

@@ -7,6 +7,8 @@ import (
 	wire "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 	protowire "google.golang.org/protobuf/encoding/protowire"
 	proto "google.golang.org/protobuf/proto"
+	maps "maps"
+	slices "slices"
 	unsafe "unsafe"
 )
 
@@ -62,6 +64,11 @@ func (m *Staffer) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Staffer) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Staffer)
+	return ok && m.equalWire(c)
+}
+
 func (m *Staffer) mergeWire(h *wire.Heap, s string, o wire.Mode) *Staffer {
 	if m == nil {
 		if m = (*Staffer)(h.Take(wireType_Staffer, unsafe.Sizeof(*m))); m == nil {
@@ -111,6 +118,15 @@ func (m *Staffer) copyWire(h *wire.Heap, o wire.Mode) *Staffer {
 		}
 	}
 	return c
+}
+
+func (m *Staffer) equalWire(c *Staffer) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Role == c.Role &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Booking = wire.NewType()
@@ -197,6 +213,11 @@ func (m *Booking) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Booking) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Booking)
+	return ok && m.equalWire(c)
 }
 
 func (m *Booking) mergeWire(h *wire.Heap, s string, o wire.Mode) *Booking {
@@ -299,6 +320,19 @@ func (m *Booking) copyWire(h *wire.Heap, o wire.Mode) *Booking {
 		}
 	}
 	return c
+}
+
+func (m *Booking) equalWire(c *Booking) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Customer == c.Customer &&
+		m.Org == c.Org &&
+		m.Class == c.Class &&
+		m.Diary == c.Diary &&
+		m.Injuries == c.Injuries &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Tutor = wire.NewType()
@@ -448,6 +482,11 @@ func (m *Tutor) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Tutor) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Tutor)
+	return ok && m.equalWire(c)
 }
 
 func (m *Tutor) mergeWire(h *wire.Heap, s string, o wire.Mode) *Tutor {
@@ -655,6 +694,23 @@ func (m *Tutor) copyWire(h *wire.Heap, o wire.Mode) *Tutor {
 	return c
 }
 
+func (m *Tutor) equalWire(c *Tutor) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.User == c.User &&
+		m.Phone == c.Phone &&
+		m.TaxNumber == c.TaxNumber &&
+		m.Fee == c.Fee &&
+		m.Account.equalWire(c.Account) &&
+		slices.EqualFunc(m.FormerAccounts, c.FormerAccounts, func(x, y *Account) bool { return x.equalWire(y) }) &&
+		maps.EqualFunc(m.Accounts, c.Accounts, func(x, y *Account) bool { return x.equalWire(y) }) &&
+		wire.EqualAny(m.Extra, c.Extra) &&
+		m.Title == c.Title &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Account = wire.NewType()
 
 func (m *Account) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -709,6 +765,11 @@ func (m *Account) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Account) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Account)
+	return ok && m.equalWire(c)
+}
+
 func (m *Account) mergeWire(h *wire.Heap, s string, o wire.Mode) *Account {
 	if m == nil {
 		if m = (*Account)(h.Take(wireType_Account, unsafe.Sizeof(*m))); m == nil {
@@ -761,6 +822,15 @@ func (m *Account) copyWire(h *wire.Heap, o wire.Mode) *Account {
 		}
 	}
 	return c
+}
+
+func (m *Account) equalWire(c *Account) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Bank == c.Bank &&
+		m.Number == c.Number &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Cart = wire.NewType()
@@ -827,6 +897,11 @@ func (m *Cart) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Cart) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Cart)
+	return ok && m.equalWire(c)
 }
 
 func (m *Cart) mergeWire(h *wire.Heap, s string, o wire.Mode) *Cart {
@@ -898,6 +973,16 @@ func (m *Cart) copyWire(h *wire.Heap, o wire.Mode) *Cart {
 		}
 	}
 	return c
+}
+
+func (m *Cart) equalWire(c *Cart) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Org == c.Org &&
+		m.Account.equalWire(c.Account) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Item = wire.NewType()
@@ -976,6 +1061,11 @@ func (m *Item) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Item) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Item)
+	return ok && m.equalWire(c)
 }
 
 func (m *Item) mergeWire(h *wire.Heap, s string, o wire.Mode) *Item {
@@ -1068,6 +1158,18 @@ func (m *Item) copyWire(h *wire.Heap, o wire.Mode) *Item {
 	return c
 }
 
+func (m *Item) equalWire(c *Item) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Buyer == c.Buyer &&
+		m.Cart == c.Cart &&
+		m.Booking == c.Booking &&
+		m.Name == c.Name &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Ref = wire.NewType()
 
 func (m *Ref) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -1114,6 +1216,11 @@ func (m *Ref) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Ref) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Ref)
+	return ok && m.equalWire(c)
+}
+
 func (m *Ref) mergeWire(h *wire.Heap, s string, o wire.Mode) *Ref {
 	if m == nil {
 		if m = (*Ref)(h.Take(wireType_Ref, unsafe.Sizeof(*m))); m == nil {
@@ -1154,6 +1261,14 @@ func (m *Ref) copyWire(h *wire.Heap, o wire.Mode) *Ref {
 		}
 	}
 	return c
+}
+
+func (m *Ref) equalWire(c *Ref) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Roll = wire.NewType()
@@ -1204,6 +1319,11 @@ func (m *Roll) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Roll) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Roll)
+	return ok && m.equalWire(c)
 }
 
 func (m *Roll) mergeWire(h *wire.Heap, s string, o wire.Mode) *Roll {
@@ -1261,6 +1381,14 @@ func (m *Roll) copyWire(h *wire.Heap, o wire.Mode) *Roll {
 		c.Bookings = list
 	}
 	return c
+}
+
+func (m *Roll) equalWire(c *Roll) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.EqualFunc(m.Bookings, c.Bookings, func(x, y *Booking) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_UpdateTutorRequest = wire.NewType()
@@ -1325,6 +1453,11 @@ func (m *UpdateTutorRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *UpdateTutorRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*UpdateTutorRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *UpdateTutorRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *UpdateTutorRequest {
 	if m == nil {
 		if m = (*UpdateTutorRequest)(h.Take(wireType_UpdateTutorRequest, unsafe.Sizeof(*m))); m == nil {
@@ -1387,4 +1520,13 @@ func (m *UpdateTutorRequest) copyWire(h *wire.Heap, o wire.Mode) *UpdateTutorReq
 		}
 	}
 	return c
+}
+
+func (m *UpdateTutorRequest) equalWire(c *UpdateTutorRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Tutor.equalWire(c.Tutor) &&
+		wire.EqualFieldMask(m.UpdateMask, c.UpdateMask) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

@@ -64,6 +64,11 @@ func (m *Org) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Org) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Org)
+	return ok && m.equalWire(c)
+}
+
 func (m *Org) mergeWire(h *wire.Heap, s string, o wire.Mode) *Org {
 	if m == nil {
 		if m = (*Org)(h.Take(wireType_Org, unsafe.Sizeof(*m))); m == nil {
@@ -116,6 +121,15 @@ func (m *Org) copyWire(h *wire.Heap, o wire.Mode) *Org {
 		}
 	}
 	return c
+}
+
+func (m *Org) equalWire(c *Org) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Name == c.Name &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Member = wire.NewType()
@@ -176,6 +190,11 @@ func (m *Member) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Member) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Member)
+	return ok && m.equalWire(c)
 }
 
 func (m *Member) mergeWire(h *wire.Heap, s string, o wire.Mode) *Member {
@@ -239,6 +258,16 @@ func (m *Member) copyWire(h *wire.Heap, o wire.Mode) *Member {
 		}
 	}
 	return c
+}
+
+func (m *Member) equalWire(c *Member) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Role == c.Role &&
+		m.Revision == c.Revision &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Invitation = wire.NewType()
@@ -315,6 +344,11 @@ func (m *Invitation) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Invitation) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Invitation)
+	return ok && m.equalWire(c)
 }
 
 func (m *Invitation) mergeWire(h *wire.Heap, s string, o wire.Mode) *Invitation {
@@ -404,6 +438,18 @@ func (m *Invitation) copyWire(h *wire.Heap, o wire.Mode) *Invitation {
 	return c
 }
 
+func (m *Invitation) equalWire(c *Invitation) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.CodeHash == c.CodeHash &&
+		m.Org == c.Org &&
+		m.Role == c.Role &&
+		m.Inviter == c.Inviter &&
+		m.InviterRevision == c.InviterRevision &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_InvitationCode = wire.NewType()
 
 func (m *InvitationCode) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -450,6 +496,11 @@ func (m *InvitationCode) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *InvitationCode) EqualWire(other proto.Message) bool {
+	c, ok := other.(*InvitationCode)
+	return ok && m.equalWire(c)
+}
+
 func (m *InvitationCode) mergeWire(h *wire.Heap, s string, o wire.Mode) *InvitationCode {
 	if m == nil {
 		if m = (*InvitationCode)(h.Take(wireType_InvitationCode, unsafe.Sizeof(*m))); m == nil {
@@ -490,6 +541,14 @@ func (m *InvitationCode) copyWire(h *wire.Heap, o wire.Mode) *InvitationCode {
 		}
 	}
 	return c
+}
+
+func (m *InvitationCode) equalWire(c *InvitationCode) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Code == c.Code &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Doc = wire.NewType()
@@ -550,6 +609,11 @@ func (m *Doc) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Doc) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Doc)
+	return ok && m.equalWire(c)
 }
 
 func (m *Doc) mergeWire(h *wire.Heap, s string, o wire.Mode) *Doc {
@@ -615,6 +679,16 @@ func (m *Doc) copyWire(h *wire.Heap, o wire.Mode) *Doc {
 	return c
 }
 
+func (m *Doc) equalWire(c *Doc) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Text == c.Text &&
+		m.Draft == c.Draft &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Task = wire.NewType()
 
 func (m *Task) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -661,6 +735,11 @@ func (m *Task) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Task) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Task)
+	return ok && m.equalWire(c)
+}
+
 func (m *Task) mergeWire(h *wire.Heap, s string, o wire.Mode) *Task {
 	if m == nil {
 		if m = (*Task)(h.Take(wireType_Task, unsafe.Sizeof(*m))); m == nil {
@@ -701,6 +780,14 @@ func (m *Task) copyWire(h *wire.Heap, o wire.Mode) *Task {
 		}
 	}
 	return c
+}
+
+func (m *Task) equalWire(c *Task) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Invoice = wire.NewType()
@@ -763,6 +850,11 @@ func (m *Invoice) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Invoice) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Invoice)
+	return ok && m.equalWire(c)
 }
 
 func (m *Invoice) mergeWire(h *wire.Heap, s string, o wire.Mode) *Invoice {
@@ -831,6 +923,16 @@ func (m *Invoice) copyWire(h *wire.Heap, o wire.Mode) *Invoice {
 	return c
 }
 
+func (m *Invoice) equalWire(c *Invoice) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Org == c.Org &&
+		m.Text == c.Text &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Ref = wire.NewType()
 
 func (m *Ref) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -877,6 +979,11 @@ func (m *Ref) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Ref) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Ref)
+	return ok && m.equalWire(c)
+}
+
 func (m *Ref) mergeWire(h *wire.Heap, s string, o wire.Mode) *Ref {
 	if m == nil {
 		if m = (*Ref)(h.Take(wireType_Ref, unsafe.Sizeof(*m))); m == nil {
@@ -917,6 +1024,14 @@ func (m *Ref) copyWire(h *wire.Heap, o wire.Mode) *Ref {
 		}
 	}
 	return c
+}
+
+func (m *Ref) equalWire(c *Ref) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Folder = wire.NewType()
@@ -987,6 +1102,11 @@ func (m *Folder) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Folder) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Folder)
+	return ok && m.equalWire(c)
 }
 
 func (m *Folder) mergeWire(h *wire.Heap, s string, o wire.Mode) *Folder {
@@ -1063,4 +1183,14 @@ func (m *Folder) copyWire(h *wire.Heap, o wire.Mode) *Folder {
 		}
 	}
 	return c
+}
+
+func (m *Folder) equalWire(c *Folder) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Doc.equalWire(c.Doc) &&
+		m.Invoice.equalWire(c.Invoice) &&
+		m.Summary == c.Summary &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

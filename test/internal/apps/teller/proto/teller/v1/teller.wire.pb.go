@@ -75,6 +75,11 @@ func (m *Account) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Account) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Account)
+	return ok && m.equalWire(c)
+}
+
 func (m *Account) mergeWire(h *wire.Heap, s string, o wire.Mode) *Account {
 	if m == nil {
 		if m = (*Account)(h.Take(wireType_Account, unsafe.Sizeof(*m))); m == nil {
@@ -144,6 +149,17 @@ func (m *Account) copyWire(h *wire.Heap, o wire.Mode) *Account {
 	return c
 }
 
+func (m *Account) equalWire(c *Account) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.Branch == c.Branch &&
+		m.Balance == c.Balance &&
+		m.Stamp == c.Stamp &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Changes = wire.NewType()
 
 func (m *Changes) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -200,6 +216,11 @@ func (m *Changes) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Changes) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Changes)
+	return ok && m.equalWire(c)
 }
 
 func (m *Changes) mergeWire(h *wire.Heap, s string, o wire.Mode) *Changes {
@@ -280,6 +301,15 @@ func (m *Changes) copyWire(h *wire.Heap, o wire.Mode) *Changes {
 		c.Put = list
 	}
 	return c
+}
+
+func (m *Changes) equalWire(c *Changes) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.Equal(m.Delete, c.Delete) &&
+		slices.EqualFunc(m.Put, c.Put, func(x, y *Account) bool { return x.equalWire(y) }) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Question = wire.NewType()
@@ -372,6 +402,11 @@ func (m *Question) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Question) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Question)
+	return ok && m.equalWire(c)
 }
 
 func (m *Question) mergeWire(h *wire.Heap, s string, o wire.Mode) *Question {
@@ -476,6 +511,19 @@ func (m *Question) copyWire(h *wire.Heap, o wire.Mode) *Question {
 	return c
 }
 
+func (m *Question) equalWire(c *Question) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Kind == c.Kind &&
+		slices.Equal(m.Branches, c.Branches) &&
+		m.Id == c.Id &&
+		m.Low == c.Low &&
+		m.High == c.High &&
+		m.Tag == c.Tag &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Answer = wire.NewType()
 
 func (m *Answer) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -520,6 +568,11 @@ func (m *Answer) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *Answer) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Answer)
+	return ok && m.equalWire(c)
 }
 
 func (m *Answer) mergeWire(h *wire.Heap, s string, o wire.Mode) *Answer {
@@ -573,4 +626,12 @@ func (m *Answer) copyWire(h *wire.Heap, o wire.Mode) *Answer {
 		c.Findings = list
 	}
 	return c
+}
+
+func (m *Answer) equalWire(c *Answer) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return slices.Equal(m.Findings, c.Findings) &&
+		string(m.unknownFields) == string(c.unknownFields)
 }

@@ -101,6 +101,11 @@ func (m *Wallet) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Wallet) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Wallet)
+	return ok && m.equalWire(c)
+}
+
 func (m *Wallet) mergeWire(h *wire.Heap, s string, o wire.Mode) *Wallet {
 	if m == nil {
 		if m = (*Wallet)(h.Take(wireType_Wallet, unsafe.Sizeof(*m))); m == nil {
@@ -208,6 +213,19 @@ func (m *Wallet) copyWire(h *wire.Heap, o wire.Mode) *Wallet {
 	return c
 }
 
+func (m *Wallet) equalWire(c *Wallet) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.OwnerName == c.OwnerName &&
+		m.BalanceCents == c.BalanceCents &&
+		m.Label == c.Label &&
+		m.SecretNote == c.SecretNote &&
+		m.SpendingLimits.equalWire(c.SpendingLimits) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Limits = wire.NewType()
 
 func (m *Limits) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -261,6 +279,11 @@ func (m *Limits) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Limits) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Limits)
+	return ok && m.equalWire(c)
+}
+
 func (m *Limits) mergeWire(h *wire.Heap, s string, o wire.Mode) *Limits {
 	if m == nil {
 		if m = (*Limits)(h.Take(wireType_Limits, unsafe.Sizeof(*m))); m == nil {
@@ -312,6 +335,15 @@ func (m *Limits) copyWire(h *wire.Heap, o wire.Mode) *Limits {
 	return c
 }
 
+func (m *Limits) equalWire(c *Limits) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.PerDay == c.PerDay &&
+		m.PerYear == c.PerYear &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_Amount = wire.NewType()
 
 func (m *Amount) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -356,6 +388,11 @@ func (m *Amount) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Amount) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Amount)
+	return ok && m.equalWire(c)
+}
+
 func (m *Amount) mergeWire(h *wire.Heap, s string, o wire.Mode) *Amount {
 	if m == nil {
 		if m = (*Amount)(h.Take(wireType_Amount, unsafe.Sizeof(*m))); m == nil {
@@ -393,6 +430,14 @@ func (m *Amount) copyWire(h *wire.Heap, o wire.Mode) *Amount {
 		h.Count(11)
 	}
 	return c
+}
+
+func (m *Amount) equalWire(c *Amount) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Cents == c.Cents &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Key = wire.NewType()
@@ -441,6 +486,11 @@ func (m *Key) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Key) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Key)
+	return ok && m.equalWire(c)
+}
+
 func (m *Key) mergeWire(h *wire.Heap, s string, o wire.Mode) *Key {
 	if m == nil {
 		if m = (*Key)(h.Take(wireType_Key, unsafe.Sizeof(*m))); m == nil {
@@ -481,6 +531,14 @@ func (m *Key) copyWire(h *wire.Heap, o wire.Mode) *Key {
 		}
 	}
 	return c
+}
+
+func (m *Key) equalWire(c *Key) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_UpdateRequest = wire.NewType()
@@ -543,6 +601,11 @@ func (m *UpdateRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 		return r
 	}
 	return nil
+}
+
+func (m *UpdateRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*UpdateRequest)
+	return ok && m.equalWire(c)
 }
 
 func (m *UpdateRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *UpdateRequest {
@@ -609,6 +672,15 @@ func (m *UpdateRequest) copyWire(h *wire.Heap, o wire.Mode) *UpdateRequest {
 	return c
 }
 
+func (m *UpdateRequest) equalWire(c *UpdateRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Wallet.equalWire(c.Wallet) &&
+		wire.EqualFieldMask(m.UpdateMask, c.UpdateMask) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
 var wireType_PostRequest = wire.NewType()
 
 func (m *PostRequest) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
@@ -664,6 +736,11 @@ func (m *PostRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *PostRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*PostRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *PostRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *PostRequest {
 	if m == nil {
 		if m = (*PostRequest)(h.Take(wireType_PostRequest, unsafe.Sizeof(*m))); m == nil {
@@ -716,6 +793,15 @@ func (m *PostRequest) copyWire(h *wire.Heap, o wire.Mode) *PostRequest {
 		}
 	}
 	return c
+}
+
+func (m *PostRequest) equalWire(c *PostRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.WalletId == c.WalletId &&
+		m.AmountCents == c.AmountCents &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_Receipt = wire.NewType()
@@ -774,6 +860,11 @@ func (m *Receipt) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *Receipt) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Receipt)
+	return ok && m.equalWire(c)
+}
+
 func (m *Receipt) mergeWire(h *wire.Heap, s string, o wire.Mode) *Receipt {
 	if m == nil {
 		if m = (*Receipt)(h.Take(wireType_Receipt, unsafe.Sizeof(*m))); m == nil {
@@ -826,6 +917,15 @@ func (m *Receipt) copyWire(h *wire.Heap, o wire.Mode) *Receipt {
 		}
 	}
 	return c
+}
+
+func (m *Receipt) equalWire(c *Receipt) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.NewBalance == c.NewBalance &&
+		m.BonusPoints == c.BonusPoints &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
 
 var wireType_EnsureRequest = wire.NewType()
@@ -883,6 +983,11 @@ func (m *EnsureRequest) CopyWire(h *wire.Heap, check bool) proto.Message {
 	return nil
 }
 
+func (m *EnsureRequest) EqualWire(other proto.Message) bool {
+	c, ok := other.(*EnsureRequest)
+	return ok && m.equalWire(c)
+}
+
 func (m *EnsureRequest) mergeWire(h *wire.Heap, s string, o wire.Mode) *EnsureRequest {
 	if m == nil {
 		if m = (*EnsureRequest)(h.Take(wireType_EnsureRequest, unsafe.Sizeof(*m))); m == nil {
@@ -935,4 +1040,13 @@ func (m *EnsureRequest) copyWire(h *wire.Heap, o wire.Mode) *EnsureRequest {
 		}
 	}
 	return c
+}
+
+func (m *EnsureRequest) equalWire(c *EnsureRequest) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Id == c.Id &&
+		m.OpeningCents == c.OpeningCents &&
+		string(m.unknownFields) == string(c.unknownFields)
 }
