@@ -101,7 +101,7 @@ var rules = []struct {
 	{
 		name: "the engine is closed",
 		forbids: func(p pkg, path string) bool {
-			return isKernel(p) && within(path, "internal/core", "pkg") && !within(path, "pkg/txn") &&
+			return isKernel(p) && within(path, "internal/core", "pkg") && !within(path, "pkg/txn", "pkg/rkcyimpl/wire") &&
 				!within(strings.TrimPrefix(path, "internal/core/"),
 					"engine", "txnstate", "txnfunc", "txnctx", "txnlimit", "logrecord", "indextree", "budget", "health")
 		},

@@ -275,7 +275,10 @@ func TestEncoderStaysWithinItsBuffer(t *testing.T) {
 }
 
 func TestCopyIsLikeDecodedMessage(t *testing.T) {
-	m := &shapes{OneString: "text", OneBytes: []byte{}, ManyShapes: []*shapes{}, ManyInt32: []int32{}, StringToBytes: map[string][]byte{}}
+	m := &shapes{
+		OneString: "text", OneBytes: []byte{}, ManyShapes: []*shapes{}, ManyInt32: []int32{},
+		StringToBytes: map[string][]byte{},
+	}
 	c := m.CopyWire(nil, true).(*shapes)
 	if c.OneBytes != nil || c.ManyShapes != nil || c.ManyInt32 != nil || c.StringToBytes != nil {
 		t.Errorf("an empty field is not nil: %#v", c)

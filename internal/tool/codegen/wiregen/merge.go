@@ -164,7 +164,8 @@ func (p *printer) readValue(c cursor, f *protogen.Field, x string) {
 	switch {
 	case f.Message != nil:
 		p.readPart(c, f)
-		p.line("if %[1]s = %[2]s; %[1]s == nil {\nreturn nil\n}", x, p.call(mergeFunction, f.Message, x, "h, part, "+c.nested))
+		merged := p.call(mergeFunction, f.Message, x, "h, part, "+c.nested)
+		p.line("if %[1]s = %[2]s; %[1]s == nil {\nreturn nil\n}", x, merged)
 	case isBytes(f):
 		p.line("%[1]s, %[2]s = h.ReadBytes(%[1]s, %[3]s, o)", x, c.index, c.afterTag(f))
 	case isText(f) && isPeeked:

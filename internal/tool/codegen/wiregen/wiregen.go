@@ -44,7 +44,8 @@ func allMessages(messages []*protogen.Message) (all []*protogen.Message) {
 // isSupported reports whether m can have the methods. Other messages are left to the runtime.
 func isSupported(m *protogen.Message) bool {
 	file := m.Desc.ParentFile()
-	if file.Syntax() != protoreflect.Proto3 || m.APILevel != gofeaturespb.GoFeatures_API_OPEN || file.Package() == knownPackage {
+	hasHiddenFields := m.APILevel != gofeaturespb.GoFeatures_API_OPEN
+	if file.Syntax() != protoreflect.Proto3 || hasHiddenFields || file.Package() == knownPackage {
 		return false
 	}
 	// Go does not allow a field and a method with the same name.
