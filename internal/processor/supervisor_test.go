@@ -170,8 +170,8 @@ func TestStallNamesBlockedFunction(t *testing.T) {
 	p.mu.Lock()
 	w := &worker{p: p, member: p.workers[0].member}
 	p.mu.Unlock()
-	w.watchdog.Begin(txn.NewID(), &rkcyv1.Step{Function: "test.Endless"})
-	w.watchdog.late = w.watchdog.running
+	w.watchdog.Begin(nil, &rkcyv1.Step{Function: "test.Endless"})
+	w.watchdog.late = w.watchdog.running.handler()
 	if got := w.currentStalls(time.Now()); len(got) != 1 || got[0].Kind != health.HandlerBlocked ||
 		!strings.Contains(got[0].Cause, "blocked in function test.Endless (") {
 		t.Errorf("got %+v", got)

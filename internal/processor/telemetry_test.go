@@ -49,6 +49,17 @@ func testRecorder(t testing.TB, tracer trace.TracerProvider) (*stepRecorder, eng
 	}
 }
 
+// observe reports an execution, and those within it, as an engine does.
+func observe(r *stepRecorder, outer engine.Execution, within ...engine.Execution) {
+	if !r.Started(outer.Visit) {
+		return
+	}
+	for _, inner := range within {
+		observe(r, inner)
+	}
+	r.Finished(outer)
+}
+
 // Steps that are not sampled cause no allocations, with or without a tracer.
 func TestStepsAreRecordedWithoutAllocation(t *testing.T) {
 	for name, tracer := range map[string]trace.TracerProvider{"no tracer": nil, "not sampled": sdktrace.NewTracerProvider()} {
@@ -56,8 +67,7 @@ func TestStepsAreRecordedWithoutAllocation(t *testing.T) {
 		now := time.Now()
 		batch := func() {
 			for range 100 {
-				r.Started(nil)
-				r.Finished(s)
+				observe(r, s)
 			}
 			r.finish(r.take(), now, now, nil)
 		}
@@ -74,8 +84,7 @@ func BenchmarkStepRecorder(b *testing.B) {
 	b.ReportAllocs()
 	n := 0
 	for b.Loop() {
-		r.Started(nil)
-		r.Finished(s)
+		observe(r, s)
 		n++
 		if n%100 == 0 {
 			r.finish(r.take(), s.Time, s.Time, nil)
@@ -90,8 +99,7 @@ func TestCommitSpanLinksAllTracesOfBatch(t *testing.T) {
 		s.Visit.Txn.Headers = map[string]string{
 			txnctx.HeaderTraceparent: "00-0" + string(rune('1'+i)) + "000000000000000000000000000000-0200000000000000-01",
 		}
-		r.Started(nil)
-		r.Finished(s)
+		observe(r, s)
 	}
 	failure := errors.New("fenced")
 	r.finish(r.take(), time.Now(), time.Now(), failure)
@@ -304,12 +312,7 @@ func TestOnlyTheFirstCommandsOfAFunctionAreMeasured(t *testing.T) {
 	r, command := testRecorder(t, nil)
 	run := engine.Execution{Visit: command.Visit, Step: &rkcyv1.Step{Function: txnfunc.ListName}}
 	for range 2 {
-		r.Started(run.Visit)
-		for range 1000 {
-			r.Started(run.Visit)
-			r.Finished(command)
-		}
-		r.Finished(run)
+		observe(r, run, slices.Repeat([]engine.Execution{command}, 1000)...)
 	}
 	if got, want := len(r.take().steps), 2*(1+measuredPerRun); got != want {
 		t.Errorf("%d steps were measured, want %d", got, want)
@@ -321,10 +324,7 @@ func TestLargeBatchesAreSampled(t *testing.T) {
 	run := engine.Execution{Visit: command.Visit, Step: &rkcyv1.Step{Function: txnfunc.ListName}}
 	batch := func(runs int) (measured int) {
 		for range runs {
-			r.Started(run.Visit)
-			r.Started(run.Visit)
-			r.Finished(command)
-			r.Finished(run)
+			observe(r, run, command)
 		}
 		return len(r.take().steps)
 	}

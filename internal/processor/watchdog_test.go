@@ -49,7 +49,7 @@ func TestWatchdogLogsSlowHandler(t *testing.T) {
 			}
 		}
 	}
-	call := d.Begin([16]byte{}, &rkcyv1.Step{Concern: "c", Key: "slow", Command: "Sleep"})
+	call := d.Begin(nil, &rkcyv1.Step{Concern: "c", Key: "slow", Command: "Sleep"})
 	until("the handler is reported", d.blocked.Load)
 	d.End(call)
 	until("the report is cleared", func() bool { return !d.blocked.Load() })
@@ -57,7 +57,7 @@ func TestWatchdogLogsSlowHandler(t *testing.T) {
 	if !strings.Contains(log.String(), "is blocked") || !strings.Contains(log.String(), "key=slow command=Sleep") {
 		t.Errorf("the log is %s", log)
 	}
-	d.Begin([16]byte{}, &rkcyv1.Step{Function: "bank.Pay"})
+	d.Begin(nil, &rkcyv1.Step{Function: "bank.Pay"})
 	until("the function is logged", func() bool { return strings.Contains(log.String(), "function=bank.Pay") })
 }
 
@@ -69,14 +69,14 @@ func TestWatchdogReportsSlowRun(t *testing.T) {
 	wg.Go(func() { d.watch(ctx, slog.New(slog.DiscardHandler), 20*time.Millisecond, 40*time.Millisecond, nil) })
 	defer wg.Wait()
 	defer cancel()
-	run := d.BeginRun([16]byte{}, "bank.Payroll")
-	d.End(d.Begin([16]byte{}, &rkcyv1.Step{Concern: "c", Key: "k", Command: "Credit"}))
+	run := d.BeginRun(nil, &rkcyv1.Step{Function: "bank.Payroll"})
+	d.End(d.Begin(nil, &rkcyv1.Step{Concern: "c", Key: "k", Command: "Credit"}))
 	testkit.Until(t, "the run has timed out", d.TimedOut)
 	if h, _, ok := d.blockedHandler(); !ok || h.name() != "function bank.Payroll" {
 		t.Errorf("the status has %v, %v", h.name(), ok)
 	}
 	d.EndRun(run)
-	d.BeginRun([16]byte{}, "bank.Pay")
+	d.BeginRun(nil, &rkcyv1.Step{Function: "bank.Pay"})
 	if _, _, ok := d.blockedHandler(); ok || d.TimedOut() {
 		t.Error("the next run inherits the time of its predecessor")
 	}
@@ -104,7 +104,7 @@ func TestInspectionsDoNotDisturbCodeThatReturns(t *testing.T) {
 	wg.Go(func() {
 		defer seen.Store(1000) // also if End ends the goroutine
 		for n := 1; seen.Load() < 1000; n++ {
-			call := d.Begin([16]byte{}, &rkcyv1.Step{Concern: "c", Key: strconv.Itoa(n), Command: "Credit"})
+			call := d.Begin(nil, &rkcyv1.Step{Concern: "c", Key: strconv.Itoa(n), Command: "Credit"})
 			runtime.Gosched()
 			d.End(call)
 		}

@@ -13,7 +13,7 @@ import (
 // ConfigOf returns a copy of an instance of a config Concern, and whether it exists. It panics if M
 // is the wrong type.
 func ConfigOf[M proto.Message](ctx concern.Context, name, key string) (m M, ok bool) {
-	found, ok := (*handlerctx.Context)(&ctx).Inputs().ReadConfig().Get(name, key)
+	found, ok := handlerctx.Context(ctx).Inputs().ReadConfig().Get(name, key)
 	if !ok {
 		return m, false
 	}

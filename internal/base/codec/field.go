@@ -71,17 +71,7 @@ func (w *Writer) Begin(field protowire.Number) (start int) {
 }
 
 // End finishes a nested message by filling in its length prefix.
-func (w *Writer) End(start int) {
-	size := uint64(len(w.Bytes) - start)
-	if size < 0x80 { // it fits the byte that Begin has reserved
-		w.Bytes[start-1] = byte(size)
-		return
-	}
-	more := protowire.SizeVarint(size) - 1
-	w.Bytes = append(w.Bytes, make([]byte, more)...)
-	copy(w.Bytes[start+more:], w.Bytes[start:])
-	binary.PutUvarint(w.Bytes[start-1:], size)
-}
+func (w *Writer) End(start int) { w.Bytes = EndField(w.Bytes, start) }
 
 func (w *Writer) tag(field protowire.Number, typ protowire.Type) []byte {
 	return binary.AppendUvarint(w.Bytes, protowire.EncodeTag(field, typ))

@@ -17,8 +17,8 @@ const (
 // Key is a key within a namespace, such as the key of an instance within its Concern.
 type Key struct{ Space, Name string }
 
-// hash hashes only the length of the namespace, which is enough to tell most namespaces apart.
-func (k Key) hash() uint64 { return xxhash.Sum64String(k.Name) + uint64(len(k.Space)) }
+// Hash hashes only the length of the namespace, which is enough to tell most namespaces apart.
+func (k Key) Hash() uint64 { return xxhash.Sum64String(k.Name) + uint64(len(k.Space)) }
 
 // Entry is a key with its count.
 type Entry struct {
@@ -42,12 +42,14 @@ type HotKeys struct {
 }
 
 // Add records one occurrence of k, and returns its new count. It does not allocate.
-func (s *HotKeys) Add(k Key) int {
+func (s *HotKeys) Add(k Key) int { return s.AddHashed(k, k.Hash()) }
+
+// AddHashed is Add for a caller that has the key's Hash.
+func (s *HotKeys) AddHashed(k Key, hash uint64) int {
 	if s.total == window {
 		s.Decay()
 	}
 	s.total++
-	hash := k.hash()
 	bucket, hashes := &s.entries[hash%buckets], &s.hashes[hash%buckets]
 	free := -1
 	for i := range bucket {
@@ -71,7 +73,7 @@ func (s *HotKeys) Add(k Key) int {
 
 // Count returns the count of k. Divide it by Total to get the key's share of the stream.
 func (s *HotKeys) Count(k Key) int {
-	bucket := &s.entries[k.hash()%buckets]
+	bucket := &s.entries[k.Hash()%buckets]
 	for i := range bucket {
 		if e := &bucket[i]; e.Count > 0 && e.Key == k {
 			return e.Count

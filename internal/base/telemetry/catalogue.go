@@ -32,6 +32,7 @@ const (
 	LabelSource    = "source"
 	LabelReason    = "reason"   // the kind of a problem
 	LabelCause     = "cause"    // of a refusal
+	LabelPath      = "path"     // how a request has started
 	LabelSeverity  = "severity" // of a problem
 )
 
@@ -148,6 +149,11 @@ func Catalogue() []Metric {
 			"Committed transactions and saga steps that used instances of more than one worker."},
 		{"rkcy.worker.busy", counter, "s", processor, nil,
 			"Time that the workers spent running transactions. A rate near 1 per worker means that they are saturated."},
+		{"rkcy.transactions.started", counter, "{transaction}", processor, labels(LabelPath),
+			"Requests that have reached a worker. The path `direct` means that one has ended in a direct run, the fastest " +
+				"way. Otherwise it is the reason: `remote`, `uncached` or `locked` (an instance), `known_key` (a retry, or a " +
+				"key that needs a lookup), `busy` (a limit, or earlier work), `unusual`, `skipped` (most recent ones of its " +
+				"function gave up), `saga`, `scheduled` or `log_routing`."},
 		{"rkcy.visits", counter, "{visit}", processor, nil, "Visits of transactions to instances."},
 		{"rkcy.visits.local", counter, "{visit}", processor, nil,
 			"Visits that ran in the same worker as the previous visit, without a message."},

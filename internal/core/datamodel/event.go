@@ -7,13 +7,14 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // events validates and serializes the messages that command c has published.
-func (s *Concern) events(c *Command, published []proto.Message) (events []*rkcyv1.Event, err error) {
+func (s *Concern) events(c *Command, published []proto.Message, limit int) (events []*rkcyv1.Event, err error) {
 	for _, m := range published {
 		name := m.ProtoReflect().Descriptor().FullName()
 		topic := EventTopic(m.ProtoReflect().Descriptor())
@@ -35,6 +36,9 @@ func (s *Concern) events(c *Command, published []proto.Message) (events []*rkcyv
 			return nil, txn.Errorf(errcode.InvalidArgument, "event %s: %w", name, err)
 		}
 		events = append(events, &rkcyv1.Event{Type: string(name), Topic: topic, Value: value})
+	}
+	if n := txnstate.EventsSize(events); n > limit {
+		return nil, txnstate.ErrTooLarge("list of published events", n, limit)
 	}
 	return events, nil
 }

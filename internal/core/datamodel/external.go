@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -27,7 +28,7 @@ func (s *Concern) External(v *rkcyv1.Visit) *Command {
 // misplaced returns the run function of an external command, which always fails. A saga makes its external calls
 // through ExternalCall, so they never reach this function.
 func misplaced(name string) runFunc {
-	return func(concern.Context, proto.Message, []byte) (proto.Message, proto.Message, error) {
+	return func(concern.Context, *modelapi.Call, proto.Message, []byte) (proto.Message, proto.Message, error) {
 		return nil, nil, txn.Errorf(errcode.InvalidArgument, "%s calls another service, so only a saga function can call it", name)
 	}
 }

@@ -29,7 +29,7 @@ func TestOnlyCompensationsAndRepairsWriteAnyOfNewerRelease(t *testing.T) {
 	} {
 		_, _, err := s.encode(&modelapi.Call{
 			Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Call: c.step}, Saga: c.saga}, Step: c.step,
-			Instance: &modelapi.Copy{}, Limits: modelapi.Limits{Instance: 1000}, Arena: &txnstate.Arena{},
+			Instance: &modelapi.Copy{}, Limits: modelapi.Limits{Instance: 1000}, Scratch: &txnstate.Scratch{},
 		}, instance)
 		if (err != nil) != c.refused {
 			t.Errorf("%s: got %v; want a refusal: %t", name, err, c.refused)

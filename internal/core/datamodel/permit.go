@@ -8,7 +8,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -113,14 +112,13 @@ func (s *Concern) prepareUpdate(caller txn.Caller, instance proto.Message, raw [
 }
 
 // runRestricted is like call for a step with a restricted permit.
-func (s *Concern) runRestricted(
-	ctx *concern.Context, v *rkcyv1.Visit, c *Command, w *modelapi.Copy, p *permit,
-) (after, result proto.Message, err error) {
-	instance := w.Decoded
+func (s *Concern) runRestricted(call *modelapi.Call, c *Command, p *permit) (after, result proto.Message, err error) {
+	instance := call.Instance.Decoded
+	call.Payload = nil                       // the permit has its own
 	if c.readOnly && p.level < access.Full { // not even the outcome of the command may depend on private fields
 		instance = s.rule.Mask(instance)
 	}
-	if after, result, err = s.call(ctx, v, c, w, instance, p.payload); err != nil {
+	if after, result, err = s.call(call, c, instance, p.payload); err != nil {
 		return nil, nil, err
 	}
 	if c.Name == txn.CommandCreate || c.Name == txn.CommandUpdate {

@@ -52,7 +52,7 @@ func reindex(s *Concern, call *modelapi.Call, out *modelapi.Effect) error {
 	if err := decodePayload(call.Step.GetPayload(), "payload", txnstate.CommandReindex, in); err != nil {
 		return err
 	}
-	if err := s.open(call.Instance, key); err != nil {
+	if err := s.open(call.Scratch.Heap(), call.Instance, key); err != nil {
 		return err
 	}
 	command := func(belongs bool) string {

@@ -23,7 +23,7 @@ func isRepair(v *rkcyv1.Visit, s *rkcyv1.Step) bool {
 
 // misplacedRepair is the handler registered for txnstate.CommandRepair, and always fails. Execute
 // intercepts valid repairs (see isRepair), so only an invalid one reaches this handler.
-func misplacedRepair(concern.Context, proto.Message, []byte) (proto.Message, proto.Message, error) {
+func misplacedRepair(concern.Context, *modelapi.Call, proto.Message, []byte) (proto.Message, proto.Message, error) {
 	return nil, nil, txn.Errorf(errcode.InvalidArgument,
 		"%s must be the only step of an isolated transaction, and have a precondition; run \"instance repair\"", txnstate.CommandRepair)
 }
@@ -58,7 +58,7 @@ func (s *Concern) repair(call *modelapi.Call, out *modelapi.Effect) error {
 		return failure
 	}
 	if after != nil && s.Definition.Fit != nil {
-		if err := s.Definition.Fit(s.Context(call.Visit, key, nil, nil).EffectiveTime(), after); err != nil {
+		if err := s.Definition.Fit(s.Context(call.Visit, key, nil).EffectiveTime(), after); err != nil {
 			return err
 		}
 	}
@@ -78,7 +78,9 @@ func (s *Concern) repair(call *modelapi.Call, out *modelapi.Effect) error {
 		}
 		out.Deferred, out.Steps = appendNew(out.Deferred, deferred), appendNew(out.Steps, steps)
 	}
-	call.Instance.Decoded = nil
+	w := call.Instance
+	w.Decoded, w.AllKnown, w.Places, w.Moved = nil, false, nil, true
+	out.Defers = s.isConstrained()
 	return s.write(call, value, nil, in, out)
 }
 

@@ -34,6 +34,7 @@ func Placeholder(name string, isIndex bool) *Concern {
 		traits:     modelapi.Traits{Name: name}, rule: &access.Rule{},
 		undefined: txn.Errorf(code, "this program does not define the Concern %s%s", name, staffnote.New("run a release that does")),
 	}
+	s.instances = codec.TypeOf(s.Definition.New)
 	// A call that an instance has scheduled may use only Concerns that the program does define.
 	s.byName = map[string]*Command{
 		txn.CommandSchedule:   {Name: txn.CommandSchedule, concern: s, raw: schedule},

@@ -132,7 +132,7 @@ func TestReplacementKeepsUnknownFields(t *testing.T) {
 			if abort := s.byName[name].Execute(&modelapi.Call{
 				Visit: &rkcyv1.Visit{Txn: origin}, Step: &rkcyv1.Step{Key: "h", Command: name, Payload: encode(in)},
 				Instance: &modelapi.Copy{Committed: stored, Current: stored}, Limits: modelapi.Limits{Instance: 1000},
-				Arena: &txnstate.Arena{},
+				Scratch: &txnstate.Scratch{},
 			}, &out); abort != nil {
 				t.Fatal(abort)
 			}
@@ -174,8 +174,8 @@ func TestEndUserCannotKeepASpentField(t *testing.T) {
 		var out modelapi.Effect
 		if abort := s.byName[txn.CommandUpdate].Execute(&modelapi.Call{
 			Visit: &rkcyv1.Visit{Txn: origin}, Step: origin.GetCall(), Instance: &modelapi.Copy{Committed: stored, Current: stored},
-			Limits: modelapi.Limits{Instance: 1000},
-			Arena:  &txnstate.Arena{},
+			Limits:  modelapi.Limits{Instance: 1000},
+			Scratch: &txnstate.Scratch{},
 		}, &out); abort != nil {
 			t.Fatal(abort)
 		}

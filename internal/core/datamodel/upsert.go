@@ -25,5 +25,8 @@ func upsert(s *Concern, call modelapi.Call, out *modelapi.Effect) (abort *txn.Er
 		step.Command, step.Payload = txn.CommandCreate, in.GetValue()
 	}
 	call.Step = step
+	if step.GetCommand() == txn.CommandCreate {
+		call.Payload = nil // it may be that of an update
+	}
 	return s.byName[step.GetCommand()].Execute(&call, out)
 }

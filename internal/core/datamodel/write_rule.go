@@ -67,7 +67,7 @@ func (s *Concern) checkBefore(c *Command, call *modelapi.Call) verdict {
 		// It will fail, whoever owns the instance. Under another's key it must fail as it would without one.
 		return s.checkAfter(call, s.rule.ImpliedBy(step.GetKey(), v.GetTxn().GetCallerName()))
 	}
-	if err := s.open(w, step.GetKey()); err != nil {
+	if err := s.open(call.Scratch.Heap(), w, step.GetKey()); err != nil {
 		return verdict{refusal: err}
 	}
 	return s.checkCurrent(v, step, w.Decoded)

@@ -23,7 +23,7 @@ func (s *Concern) checkTimers(call *modelapi.Call) verdict {
 	if last.GetVersion() == 0 { // the transaction may have deleted it
 		last = w.Committed
 	}
-	instance, err := s.view(w, last, step.GetKey())
+	instance, err := s.view(call, last, step.GetKey())
 	if err != nil {
 		return verdict{refusal: err}
 	}
@@ -34,11 +34,12 @@ func (s *Concern) checkTimers(call *modelapi.Call) verdict {
 }
 
 // view returns the committed or the current state of a working copy as a message, which the caller must not modify.
-func (s *Concern) view(w *modelapi.Copy, state *rkcyv1.Instance, key string) (proto.Message, *txn.Error) {
+func (s *Concern) view(call *modelapi.Call, state *rkcyv1.Instance, key string) (proto.Message, *txn.Error) {
+	w := call.Instance
 	if state != w.Current {
 		return s.decode(state, key)
 	}
-	err := s.open(w, key)
+	err := s.open(call.Scratch.Heap(), w, key)
 	return w.Decoded, err
 }
 
@@ -102,7 +103,7 @@ func (s *Concern) checkScheduled(call *modelapi.Call) (added *rkcyv1.Step, _ ver
 // authorize runs a step of txnstate.CommandAuthorize against a state of the call's instance.
 func (s *Concern) authorize(call *modelapi.Call, step *rkcyv1.Step, stored *rkcyv1.Instance) verdict {
 	v := call.Visit
-	instance, err := s.view(call.Instance, stored, step.GetKey())
+	instance, err := s.view(call, stored, step.GetKey())
 	if err != nil {
 		return verdict{refusal: err}
 	}
@@ -139,8 +140,6 @@ func (s *Concern) isNoLongerNeeded(c *Command, call *modelapi.Call) bool {
 	if before == nil { // it is missing or damaged
 		return false
 	}
-	published := call.Arena.Messages()
-	ctx := s.Context(v, key, call.Config, published)
-	after, _, err := s.call(&ctx, v, c, w, codec.Clone(before), call.Step.GetPayload())
-	return err == nil && after != nil && len(*published) == 0 && codec.Equal(before, after)
+	after, _, err := s.call(call, c, codec.Clone(before), call.Step.GetPayload())
+	return err == nil && after != nil && len(inputsOf(call).events) == 0 && codec.Equal(before, after)
 }

@@ -67,16 +67,27 @@ func (x *executor) checkRerun(v *rkcyv1.Visit) *txn.Error {
 	return x.env.cfg.Budgets.AdmitRerun(v.GetTxn())
 }
 
-// runTimed is like runWatched. If r belongs to a live query, its response then tells the edge how expensive that is.
+// runTimed is like runWatched, between beginWork and endWork.
 func (x *executor) runTimed(r *run) txnfunc.Outcome {
-	budgets := x.env.cfg.Budgets
-	if budgets == nil || !txnstate.IsLive(r.v.GetTxn()) {
-		return r.runWatched()
-	}
-	began := budgets.Now()
+	began := x.beginWork(r.v)
 	out := r.runWatched()
-	txnstate.TrackerOf(r.v).Worked(budgets.Now().Sub(began))
+	x.endWork(r.v, began)
 	return out
+}
+
+// beginWork and endWork surround a run. If that belongs to a live query, its response then tells the edge how expensive
+// the query is.
+func (x *executor) beginWork(v *rkcyv1.Visit) (began time.Time) {
+	if budgets := x.env.cfg.Budgets; budgets != nil && txnstate.IsLive(v.Txn) {
+		return budgets.Now()
+	}
+	return began
+}
+
+func (x *executor) endWork(v *rkcyv1.Visit, began time.Time) {
+	if budgets := x.env.cfg.Budgets; budgets != nil && txnstate.IsLive(v.Txn) {
+		txnstate.TrackerOf(v).Worked(budgets.Now().Sub(began))
+	}
 }
 
 // hold identifies an attempt that has locks in a partition.

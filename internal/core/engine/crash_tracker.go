@@ -290,8 +290,18 @@ func (c *crashTracker) continueAttempt(p *partition, v *rkcyv1.Visit) bool {
 	if c.recording || c.cleared {
 		return false
 	}
-	c.attempt = attempt{part: p, visit: v}
+	c.beginUnrecorded(p, v)
 	return true
+}
+
+// isIdle reports whether an attempt in p can begin without being recorded, and without halting the engine.
+func (c *crashTracker) isIdle(p *partition) bool {
+	return !c.recording && !c.cleared && !c.attempt.held && len(p.crashHistory.list) == 0
+}
+
+// beginUnrecorded is beginAttempt for a partition that isIdle. It needs no endAttempt.
+func (c *crashTracker) beginUnrecorded(p *partition, v *rkcyv1.Visit) {
+	c.attempt.part, c.attempt.visit, c.attempt.recorded = p, v, false
 }
 
 // isPlainRead reports whether a unit runs no handler, so that its attempt need not be recorded.

@@ -16,7 +16,7 @@ import (
 // deferredMessage is a message that has been accepted, but not or only partly applied.
 type deferredMessage struct {
 	sequence uint64
-	message  message
+	message  *message
 }
 
 func (m *deferredMessage) stateKey() string {
@@ -27,12 +27,14 @@ func (m *deferredMessage) stateKey() string {
 func (d *dispatcher) deferMessage(m *message) {
 	p := m.part
 	if m.visit != nil { // a visit has no order to keep, and needs no state record if it is sent again
+		m.ownVisit()
 		d.out.sendVisit(p.tp.Topic, p.tp.Partition, string(m.record.Key), m.visit)
 		return
 	}
 	d.env.stats.Deferred++
-	deferred := &deferredMessage{p.nextSequence(), *m}
-	deferred.message.submission = nil // this batch confirms the submission, because the state record makes the message durable
+	// The decoder reuses m. The copy has no submission: this batch confirms that, because the state record makes the
+	// message durable.
+	deferred := &deferredMessage{p.nextSequence(), &message{part: p, record: m.record, marker: m.marker, other: m.other}}
 	p.deferred = append(p.deferred, deferred)
 	p.saveDeferred(&rkcyv1.Deferred{Sequence: deferred.sequence, Offset: m.record.Offset, Key: m.record.Key, Value: m.record.Value})
 }
@@ -48,7 +50,7 @@ func (d *dispatcher) restoreDeferred(p *partition, r *rkcyv1.Deferred) {
 		Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: r.GetOffset(), Key: r.GetKey(), Value: r.GetValue(),
 	})
 	p.sequence = max(p.sequence, r.GetSequence())
-	p.deferred = append(p.deferred, &deferredMessage{r.GetSequence(), *m})
+	p.deferred = append(p.deferred, &deferredMessage{r.GetSequence(), m})
 }
 
 // resumeDeferred applies deferred messages until the batch is full.
@@ -56,8 +58,8 @@ func (d *dispatcher) resumeDeferred() {
 	for _, p := range d.env.sorted {
 		for len(p.deferred) > 0 && d.out.canStart() {
 			first := p.deferred[0]
-			d.enter(&first.message)
-			done := d.apply(&first.message)
+			d.enter(first.message)
+			done := d.apply(first.message)
 			if done { // otherwise the batch is full, and the next one applies the rest of it
 				shift(&p.deferred)
 				p.state.Set(first.stateKey(), nil)

@@ -70,8 +70,10 @@
 //	decoder      decodes and validates it
 //	loader       requests missing rows, for which visits then wait (loader.go, load.go, load_waiter.go)
 //	dispatcher   drops duplicates and routes the message by its kind
+//	direct run   ends a new request at once if it need not wait or travel (direct.go); otherwise:
 //	executor     admits, runs, forwards and resolves visits (executor.go, admission.go, visit.go, resolution.go)
-//	run          runs the function of a visit, and its calls on handles of their rows (run.go, call.go, rows.go)
+//	run          runs the function of a visit (run.go); both paths then share the rest
+//	calls        run on handles of their rows (call.go, rows.go)
 //	runner       passes calls to the model
 //	output       collects the resulting records
 //

@@ -57,16 +57,16 @@ func (x *executor) replay(p *partition, v *rkcyv1.Visit) {
 		x.env.stats.Replays++
 	}
 	d, call := x.env.cfg.Sequencer, v.GetTxn().GetCall()
-	x.runner.started(v)
+	observed := x.runner.functionStarted(v)
 	out := x.sagas.run(v, function)
-	x.runner.functionFinished(p, v, call, out)
+	x.runner.functionFinished(observed, p, v, call, &out)
 	x.crashes.endAttempt(true) // a replay depends on neither the cache nor locks
 	switch out.State {
 	case txnfunc.Diverged:
 		x.env.stats.Mismatches++
 		x.fail(p, v, driver.Diverged, out.Err)
 	case txnfunc.Panicked:
-		x.rejectPanicked(p, v, call, out)
+		x.rejectPanicked(p, v, call, &out)
 	case txnfunc.Invalid: // for example, this program lacks the function
 		x.rejectUnlessOutdated(p, v, out.Err)
 	default:

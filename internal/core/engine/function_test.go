@@ -356,7 +356,7 @@ type pairedWatchdog struct {
 	names   []string
 }
 
-func (d *pairedWatchdog) Begin(_ txn.ID, s *rkcyv1.Step) uint64 {
+func (d *pairedWatchdog) Begin(_ *rkcyv1.Visit, s *rkcyv1.Step) uint64 {
 	name := s.GetFunction() + s.GetCommand()
 	if d.running != 0 {
 		d.t.Errorf("%s begins while %s runs", name, d.names[len(d.names)-1])
@@ -403,7 +403,7 @@ func TestPanicInTheModelFailsItsTransaction(t *testing.T) {
 // panickingObserver panics when a command has run.
 type panickingObserver struct{}
 
-func (panickingObserver) Started(*rkcyv1.Visit) {}
+func (panickingObserver) Started(*rkcyv1.Visit) bool { return true }
 
 func (panickingObserver) Finished(e Execution) {
 	if e.Command != nil {

@@ -57,6 +57,7 @@ type keyCoordinator struct {
 	env    *environment
 	out    *output
 	loader *loader
+	direct directKey
 }
 
 // evict evicts completed records. It discards the results of earlier lookups, because they lack any record that has been
@@ -257,8 +258,7 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 	default:
 		k.env.stats.Repeats++
 		rec = codec.Clone(rec) // the state log may still refer to the old one
-		// The address is copied, or it would keep the whole visit in memory; see visitMemory.
-		rec.Waiters = append(rec.Waiters, &rkcyv1.WaitingRetry{TxnId: t.GetId(), ReplyTo: codec.Clone(t.GetReplyTo())})
+		rec.Waiters = append(rec.Waiters, &rkcyv1.WaitingRetry{TxnId: t.GetId(), ReplyTo: t.GetReplyTo()})
 		p.keys.running.Replace(rec)
 	}
 }
@@ -314,6 +314,10 @@ func retryResponse(rec *rkcyv1.IdempotencyRecord, outcome *rkcyv1.Response, retr
 // partition of its idempotency key, if it has a key. It returns true if that takes a message. released holds the
 // markers that the last release has sent.
 func (k *keyCoordinator) end(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response, released []driver.SentMarker) (sent bool) {
+	if k.direct.ends {
+		k.endDirect(p, v, r)
+		return false
+	}
 	key, coordinator := v.GetTxn().GetIdempotency().GetKey(), v.GetTxn().GetIdempotency().GetCoordinator()
 	done, recorded := coordinator == nil, false
 	// If this engine coordinates the key, the record completes in the same commit, without a message.
@@ -387,11 +391,10 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 		running.End(key)
 		return true, false
 	}
-	stored := storedOutcome(response)
 	if txnstate.IsStuck(response) { // keep the record mutable, because a retried saga reports a second outcome
 		running.Replace(&rkcyv1.IdempotencyRecord{
 			Key: key, Fingerprint: rec.GetFingerprint(), Signature: rec.GetSignature(), TxnId: rec.GetTxnId(),
-			Redrive: rec.GetRedrive(), Outcome: stored,
+			Redrive: rec.GetRedrive(), Outcome: storedOutcome(response),
 		})
 		return true, false
 	}
@@ -402,13 +405,22 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 	if idempotency.IsAwaited(rec) && !k.env.cfg.disabled.Has(failpoint.AwaitedOutcomes) {
 		cutNumber = response.GetCutNumber()
 	}
+	return true, k.store(p, cutNumber, running.End(key), rec, response, v)
+}
+
+// store writes the completed record of a key, and reports whether that also serves as the outcome record. v is as for
+// complete.
+func (k *keyCoordinator) store(
+	p *partition, cutNumber uint64, digest idempotency.Digest, rec *rkcyv1.IdempotencyRecord, r *rkcyv1.Response, v *rkcyv1.Visit,
+) (recorded bool) {
+	stored := storedOutcome(r)
 	// If the whole response can be kept, one entry serves both the retries and the history.
-	if v != nil && stored == response {
-		k.out.store(p, cutNumber, running.End(key), rec, k.out.outcome(v, response))
-		return true, true
+	if v != nil && stored == r {
+		k.out.store(p, cutNumber, digest, rec, k.out.outcome(v, r))
+		return true
 	}
-	k.out.store(p, cutNumber, running.End(key), rec, serialized(codec.Append(k.out.spare(), stored)))
-	return true, false
+	k.out.store(p, cutNumber, digest, rec, serialized(codec.Append(k.out.spare(), stored)))
+	return false
 }
 
 // flush adds the idempotency records of p to the batch that is being finished.

@@ -25,6 +25,7 @@ func (p *pager) List() ([]txnstate.NamedCall, *txn.Error) {
 	switch l := e.part.timers.Listing(e.key); {
 	case l == nil || !l.Complete:
 		x.loader.requestListing(e.part, e.key)
+		p.run.blockedBy = PathUncached
 		e.awaited = &rkcyv1.Step{Concern: e.first.GetConcern(), Key: e.key, Access: rkcyv1.Access_ACCESS_WRITE}
 		return nil, nil
 	case l.Err != nil:

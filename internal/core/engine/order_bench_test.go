@@ -114,17 +114,16 @@ func BenchmarkNewOrder(b *testing.B) {
 	newOrders().run(b, 500, b.N, 1, b.ResetTimer)
 }
 
-// The limits are the budget of docs/design/kernel.md. They include the application's own code, and the journal record.
+// The limits include the application's own code, and the journal record.
 func TestAllocationBudget(t *testing.T) {
 	for name, c := range map[string]struct {
 		app            *benchApp
 		warmup, n      int
 		objects, bytes uint64
 	}{
-		"trade": {rpgTrades(0), 5000, 5000, 65, 5 << 10},
-		// Each seat takes about four objects: the payload of its read, its message, and its strings.
-		"seat map":  {seatMaps(), 5, 20, 4400, 500 << 10},
-		"new order": {newOrders(), 500, 500, 850, 64 << 10},
+		"trade":     {rpgTrades(0), 5000, 5000, 12, 5632},
+		"seat map":  {seatMaps(), 5, 20, 200, 450 << 10},
+		"new order": {newOrders(), 500, 500, 450, 60 << 10},
 	} {
 		var before, after runtime.MemStats
 		c.app.run(t, c.warmup, c.n, 1, func() { runtime.ReadMemStats(&before) })

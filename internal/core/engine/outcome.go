@@ -1,7 +1,7 @@
 package engine
 
 import (
-	"cmp"
+	"encoding/binary"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
@@ -75,14 +75,13 @@ func (o *output) record(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
 // the next record is serialized.
 func (o *output) outcome(v *rkcyv1.Visit, r *rkcyv1.Response) []byte {
 	cfg := &o.env.cfg
-	var w codec.Writer
+	raw := o.spare()
 	if r == o.replied.response { // the usual case: the reply has just been encoded, and starts with the same bytes
-		w.Bytes = append(o.spare(), o.replied.raw...)
+		raw = append(raw, o.replied.raw...)
 	} else {
-		w.Bytes = appendResponse(o.spare(), r)
+		raw = appendResponse(raw, r)
 	}
-	w.Number(responseEnded, uint64(cmp.Or(o.env.nowMs, 1)))
-	raw := w.Bytes
+	raw = binary.AppendUvarint(binary.AppendUvarint(raw, responseEnded<<3), uint64(max(o.env.nowMs, 1)))
 	if !cfg.History || v.GetTxn().GetCall() == nil { // v is nil for a retry that has waited
 		return raw
 	}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -28,12 +29,16 @@ func isPage(s *rkcyv1.Step) bool {
 // Open implements modelapi.Pages. The size of the pages is bounded like that of an instance, so a call that has begun always
 // has room for them in the batch.
 func (p *pager) Open(key string) *modelapi.Copy {
-	r, of, s := p.run, p.of, p.run.arena.Step()
+	r, of, s := p.run, p.of, p.run.scratch.Step()
 	s.Concern, s.Key, s.Access = of.first.GetConcern(), key, rkcyv1.Access_ACCESS_READ
 	if of.write {
 		s.Access = rkcyv1.Access_ACCESS_WRITE
 	}
-	e, err := r.entryOf(s)
+	var err *txn.Error
+	e, hash := r.lookUp(s.Concern, key)
+	if e == nil {
+		e, err = r.newEntry(s, hash)
+	}
 	if err != nil || e.part != of.part { // a call cannot span partitions
 		panic(fmt.Sprintf("page %q is not in the partition of instance %q", key, of.key)) // fails the call, as a bug in the model does
 	}

@@ -64,14 +64,14 @@ func (k *parking) noteUse(e *entry) {
 	}
 }
 
-// mayPark reports whether the next run of v should be prepared for parking. That costs a goroutine and memory of its own,
-// so it is done only for a function that keeps missing the cache.
+// mayPark reports whether the next run of v should be prepared for parking. That costs a goroutine, so it is done
+// only for a function that keeps missing the cache.
 func (x *executor) mayPark(v *rkcyv1.Visit, unit *rkcyv1.Step) bool {
 	cfg := &x.env.cfg
 	return v.GetReloads() >= cfg.keepAfter && unit.GetFunction() != "" && !cfg.StrictReplay && !x.crashes.watches(v)
 }
 
-// newParkableRun begins a run that shares no memory with others.
+// newParkableRun begins a run that may wait for loads in memory.
 func (x *executor) newParkableRun(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step, kind txnstate.Kind) *run {
 	r := &run{parking: &parking{before: codec.Clone(v)}}
 	r.begin(x, p, v, unit, kind)

@@ -91,8 +91,9 @@ func TestParkedRunIsNeitherReplayedNorLogged(t *testing.T) {
 	}
 	x.rest()
 	wantCode(t, s, 0)
-	if x.began != maxReloads+1 || x.stats("alpha").Replays != 0 {
-		t.Errorf("%d runs and %d replays, want %d and 0", x.began, x.stats("alpha").Replays, maxReloads+1)
+	const runs = 1 + maxReloads + 1 // a direct run, the reloads, and the parked run
+	if x.began != runs || x.stats("alpha").Replays != 0 {
+		t.Errorf("%d runs and %d replays, want %d and 0", x.began, x.stats("alpha").Replays, runs)
 	}
 	x.wantPaths(s, 1, coldInstances...)
 	x.wantClean()

@@ -57,6 +57,8 @@ type partition struct {
 	checkpoints  checkpointState
 	reports      partitionReports
 	crashHistory crashHistory
+	// commandBackoff tracks the direct runs of single commands.
+	commandBackoff backoff
 	// holds has the results of Budgets.BeginHold for the reruns whose first locks are here. A successor does not charge them.
 	holds map[hold]func()
 	// site is the partition as drivers see it. It is nil until an engine adopts the partition.

@@ -6,7 +6,6 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -49,26 +48,6 @@ func TestListedCallsLoseOnlyTheirValues(t *testing.T) {
 		}
 		if err := proto.Unmarshal(r.GetCalls(), got); err != nil || !proto.Equal(got, want) || r.GetOutline() != (level == outline) {
 			t.Errorf("level %d: got %v, %v; want %v", level, got, err, want)
-		}
-	}
-}
-
-func TestDecodedVisitHasNoExtraParts(t *testing.T) {
-	id := make([]byte, 16)
-	for _, sent := range []*rkcyv1.Transaction{
-		nil, {Id: id}, {Id: id, ReplyTo: &rkcyv1.ReplyTo{}, Call: &rkcyv1.Step{Key: "k"}},
-		{Id: make([]byte, 17), Idempotency: &rkcyv1.Idempotency{Signature: []byte{1}}},
-		{
-			Idempotency: &rkcyv1.Idempotency{
-				Key: "k", Fingerprint: []byte("0123456789abcdefg"), Signature: id,
-				Coordinator: &rkcyv1.Participant{Partition: 1},
-			},
-		},
-	} {
-		want := &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: sent}}}
-		m := message{record: logrecord.Record{Value: marshal(want)}}
-		if got, err := m.decodeProcessRecord(); err != nil || !proto.Equal(got, want) {
-			t.Errorf("got %v, %v; want %v", got, err, want)
 		}
 	}
 }

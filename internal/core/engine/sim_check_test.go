@@ -384,6 +384,11 @@ func TestSimulation(t *testing.T) {
 		refunded == 0 || paid == refunded {
 		t.Errorf("the runs did not exercise every mechanism: %d of %d committed, %d truncated, %+v", committed, ended, truncated, total)
 	}
+	for _, path := range []Path{PathDirect, PathRemote, PathUncached, PathLocked, PathKnownKey, PathBusy, PathSkipped} {
+		if total.Paths[path] == 0 {
+			t.Errorf("no request has taken the path %q", path)
+		}
+	}
 }
 
 // A seed must write the same records on every run, or its failures could not be debugged.

@@ -177,8 +177,8 @@ func (cl *simCluster) dropNumbers(e *Engine, in *message) {
 	if off {
 		r.Sequence = 0
 		again := e.decoder.decode(*r) // decode it now; the decoder skipped it as a duplicate
-		again.submission = in.submission
-		*in = *again
+		in.record, in.request, in.err, in.duplicate = again.record, nil, again.err, again.duplicate
+		in.visit, in.marker, in.other = again.visit, again.marker, again.other
 	}
 }
 

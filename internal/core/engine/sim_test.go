@@ -557,6 +557,7 @@ func (cl *simCluster) newEngine() *Engine {
 		cl.sim.programs.install(e)
 	}
 	cl.chooseKeeping(e)
+	cl.choosePaths(e)
 	return e
 }
 

@@ -177,7 +177,7 @@ func (p *simPrograms) install(e *Engine) {
 	e.env.cfg.Functions, e.env.cfg.Observer, e.env.cfg.StrictReplay = p.versions[log.version], log, p.strict
 }
 
-func (*executionLog) Started(*rkcyv1.Visit) {}
+func (*executionLog) Started(*rkcyv1.Visit) bool { return true }
 
 func (l *executionLog) Finished(e Execution) {
 	v := e.Visit

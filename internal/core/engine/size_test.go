@@ -124,6 +124,7 @@ func TestLargeBeforeImageIsRejected(t *testing.T) {
 	var out modelapi.Effect
 	if err := remove.Execute(&modelapi.Call{
 		Visit:    &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: make([]byte, 16)}},
+		Step:     &rkcyv1.Step{},
 		Instance: &modelapi.Copy{Committed: stored, Current: stored}, Limits: limits,
 	}, &out); err != nil || out.Err == nil || !strings.Contains(out.Err.Message, "previous value") {
 		t.Errorf("a large before-image gives %v and %v", err, out.Err)

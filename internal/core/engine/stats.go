@@ -54,6 +54,8 @@ type Stats struct {
 	Expired uint64
 	Cache   CacheStats
 	Traffic Traffic
+	// Paths counts the requests by how they have started.
+	Paths [pathCount]uint64
 	// Ended counts finished transactions by error code. Index 0 counts commits.
 	Ended [15]uint64
 }
@@ -90,7 +92,12 @@ func (s Stats) Add(o Stats) Stats {
 	for i := range ended {
 		ended[i] += o.Ended[i]
 	}
+	paths := s.Paths
+	for i := range paths {
+		paths[i] += o.Paths[i]
+	}
 	return Stats{
+		Paths:  paths,
 		Visits: s.Visits + o.Visits, LocalVisits: s.LocalVisits + o.LocalVisits, Hops: s.Hops + o.Hops,
 		Replays: s.Replays + o.Replays, Mismatches: s.Mismatches + o.Mismatches,
 		Changes:   s.Changes + o.Changes,

@@ -281,6 +281,7 @@ func (e *Engine) finish(checkpoint bool) *Batch {
 	// Even a response that has changed nothing needs an append. Without it, a former owner would answer from stale memory.
 	b.needsAppend = len(f.partitions) > 0 || len(b.Replies) > 0
 	e.loader.endBatch()
+	e.dispatcher.direct.run.hot.clear()
 	e.flights = append(e.flights, f)
 	return b
 }

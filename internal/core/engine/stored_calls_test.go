@@ -351,15 +351,15 @@ func TestStoredCallAboveLoweredLimitWaitsWhileRequestsContinue(t *testing.T) {
 // slowClock is a Watchdog whose time advances by a millisecond with each run of a function.
 type slowClock struct{ now time.Time }
 
-func (c *slowClock) BeginRun(txn.ID, string) uint64 {
+func (c *slowClock) BeginRun(*rkcyv1.Visit, *rkcyv1.Step) uint64 {
 	c.now = c.now.Add(time.Millisecond)
 	return 0
 }
-func (*slowClock) EndRun(uint64)                     {}
-func (*slowClock) TimedOut() bool                    { return false }
-func (c *slowClock) Now() time.Time                  { return c.now }
-func (*slowClock) Begin(txn.ID, *rkcyv1.Step) uint64 { return 0 }
-func (*slowClock) End(uint64)                        {}
+func (*slowClock) EndRun(uint64)                            {}
+func (*slowClock) TimedOut() bool                           { return false }
+func (c *slowClock) Now() time.Time                         { return c.now }
+func (*slowClock) Begin(*rkcyv1.Visit, *rkcyv1.Step) uint64 { return 1 }
+func (*slowClock) End(uint64)                               {}
 
 func TestDueCallsLeaveTimeForRequests(t *testing.T) {
 	x := newTable(t)

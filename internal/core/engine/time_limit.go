@@ -33,34 +33,39 @@ const (
 // runWatched is run.run under the time limit of the Watchdog.
 func (r *run) runWatched() txnfunc.Outcome {
 	if d := r.x.env.cfg.Watchdog; d != nil && r.unit.GetFunction() != "" {
-		defer d.EndRun(d.BeginRun(txn.ID(r.v.GetTxn().GetId()), r.unit.GetFunction()))
+		defer d.EndRun(d.BeginRun(r.v, r.unit))
 	}
 	return r.run()
 }
 
-// checkTime returns an error, and sets r.interrupted, if the run has no time left for the call s. A run always makes its
-// first call, and the steps that the engine adds to a call.
+// checkTime returns an error, and sets r.interrupted, if the run has no time left for the call s, which is not its first.
+// A run always makes the steps that the engine adds to a call.
 func (r *run) checkTime(s *rkcyv1.Step) *txn.Error {
 	env := r.x.env
 	d := env.cfg.Watchdog
 	// A single command has no second call before which it could be stopped. The watchdog abandons it if it hangs.
-	if d == nil || r.unit.GetFunction() == "" || r.tried == 0 || s.GetOwner() != "" {
+	if d == nil || r.unit.Function == "" || s.Owner != "" {
 		return nil
+	}
+	if d.TimedOut() {
+		r.interrupted = timedOut
+		return errOutOfTime()
 	}
 	// Reading the clock would add much to the cost of a plain read.
-	mayBePlain := r.unit.GetAccess() == rkcyv1.Access_ACCESS_READ && s.GetCommand() == txn.CommandRead
-	if mayBePlain && r.tried%readsPerClock != 0 && !d.TimedOut() {
+	mayBePlain := r.unit.Access == rkcyv1.Access_ACCESS_READ && s.Command == txn.CommandRead
+	if mayBePlain && r.tried%readsPerClock != 0 {
 		return nil
 	}
-	switch nowMs := d.Now().UnixMilli(); {
-	case d.TimedOut():
-		r.interrupted = timedOut
-	case nowMs > txnstate.DeadlineMs(r.v):
-		r.interrupted, r.v.Target = missedDeadline, txnstate.Hint(s) // the error names the target
-		env.nowMs = max(env.nowMs, nowMs)                            // a retry is scheduled from this time
-	default:
+	nowMs := d.Now().UnixMilli()
+	if nowMs <= r.v.Txn.DeadlineMs || nowMs <= txnstate.DeadlineMs(r.v) { // the first comparison is only a shortcut
 		return nil
 	}
+	r.interrupted, r.v.Target = missedDeadline, txnstate.Hint(s) // the error names the target
+	env.nowMs = max(env.nowMs, nowMs)                            // a retry is scheduled from this time
+	return errOutOfTime()
+}
+
+func errOutOfTime() *txn.Error {
 	return txn.Errorf(errcode.DeadlineExceeded, "the function has run out of time")
 }
 

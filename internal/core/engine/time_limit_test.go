@@ -20,16 +20,16 @@ type steppedWatchdog struct {
 
 const steppedTimeout = 30 * time.Second
 
-func (d *steppedWatchdog) BeginRun(txn.ID, string) uint64 {
+func (d *steppedWatchdog) BeginRun(*rkcyv1.Visit, *rkcyv1.Step) uint64 {
 	d.began = d.x.now
 	return 1
 }
 
-func (d *steppedWatchdog) TimedOut() bool                  { return d.x.now.Sub(d.began) >= steppedTimeout }
-func (d *steppedWatchdog) Now() time.Time                  { return d.x.now }
-func (*steppedWatchdog) EndRun(uint64)                     {}
-func (*steppedWatchdog) Begin(txn.ID, *rkcyv1.Step) uint64 { return 0 }
-func (*steppedWatchdog) End(uint64)                        {}
+func (d *steppedWatchdog) TimedOut() bool                         { return d.x.now.Sub(d.began) >= steppedTimeout }
+func (d *steppedWatchdog) Now() time.Time                         { return d.x.now }
+func (*steppedWatchdog) EndRun(uint64)                            {}
+func (*steppedWatchdog) Begin(*rkcyv1.Visit, *rkcyv1.Step) uint64 { return 1 }
+func (*steppedWatchdog) End(uint64)                               {}
 
 // newTimedTable returns a table in which each call of alpha's command Do takes 100 ms, and the number of those calls.
 func newTimedTable(t *testing.T) (x *table, calls *int) {

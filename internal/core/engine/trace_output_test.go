@@ -28,11 +28,12 @@ func (c *traceCluster) printDecisions(before, after engine.Stats) {
 }
 
 // Started implements engine.Observer.
-func (c *traceCluster) Started(*rkcyv1.Visit) {
+func (c *traceCluster) Started(*rkcyv1.Visit) bool {
 	if c.ticking {
 		c.ticking = false
 		c.printf("a timer is due")
 	}
+	return true
 }
 
 // Finished implements engine.Observer.
@@ -41,6 +42,8 @@ func (c *traceCluster) Finished(e engine.Execution) {
 	case !c.calls:
 	case e.Command != nil:
 		c.printf("  call %s on %s", e.Step.GetCommand(), e.Step.GetKey())
+	case e.GaveUp:
+		c.printf("  %s gives up its direct run", name)
 	case e.Suspended:
 		c.printf("  %s is suspended", name)
 	case e.Err != nil:

@@ -30,11 +30,12 @@ const maxCountedReads = 64
 // countVisits records the instances that a run has visited.
 func (env *environment) countVisits(r *run) {
 	env.stats.Visits += uint64(len(r.opened))
+	env.stats.Cache.Hits += r.hits
 	// The reads of a wide run would displace the keys that are hot. If they come from an index, its list is still counted.
 	wide := len(r.opened) > maxCountedReads
 	for _, e := range r.opened {
 		if e.executed || !wide {
-			env.visited.Add(sketch.Key{Space: e.first.GetConcern(), Name: e.key})
+			env.visited.AddHashed(sketch.Key{Space: e.first.Concern, Name: e.key}, e.keyHash)
 		}
 	}
 }

@@ -28,12 +28,12 @@ func (d *costlyWatchdog) note() uint64 {
 	return d.calls
 }
 
-func (d *costlyWatchdog) BeginRun(txn.ID, string) uint64    { return d.note() }
-func (d *costlyWatchdog) EndRun(uint64)                     { d.note() }
-func (d *costlyWatchdog) Begin(txn.ID, *rkcyv1.Step) uint64 { return d.note() }
-func (d *costlyWatchdog) End(uint64)                        { d.note() }
-func (*costlyWatchdog) TimedOut() bool                      { return false }
-func (*costlyWatchdog) Now() time.Time                      { return time.Now() }
+func (d *costlyWatchdog) BeginRun(*rkcyv1.Visit, *rkcyv1.Step) uint64 { return d.note() }
+func (d *costlyWatchdog) EndRun(uint64)                               { d.note() }
+func (d *costlyWatchdog) Begin(*rkcyv1.Visit, *rkcyv1.Step) uint64    { return d.note() }
+func (d *costlyWatchdog) End(uint64)                                  { d.note() }
+func (*costlyWatchdog) TimedOut() bool                                { return false }
+func (*costlyWatchdog) Now() time.Time                                { return time.Now() }
 
 // seatMaps returns an application whose every request is for the same seat map. The requests arrive one at a time.
 func seatMaps() *benchApp {

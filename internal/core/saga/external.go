@@ -111,7 +111,7 @@ func newCall(p driver.Partition, t *timers.Timer, command *datamodel.Command, ca
 	c := &Call{
 		Command: command, Headers: v.GetTxn().GetHeaders(), DeadlineMs: callDeadline(p, t), call: call,
 		Context: concern.Call(handlerctx.NewCall(handlerctx.CallInputs{
-			Step:           handlerctx.Context(modelOf(p).Context(v, t.Key, p.Env().Config, nil)),
+			Step:           handlerctx.Context(modelOf(p).Context(v, t.Key, p.Env().Config)),
 			IdempotencyKey: key, Undoes: undoes, Attempt: int(t.Call.GetFailed()) + 1,
 		})),
 	}

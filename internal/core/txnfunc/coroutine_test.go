@@ -5,6 +5,8 @@ import (
 	"slices"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -15,12 +17,12 @@ type reluctantHost struct {
 	refused bool
 }
 
-func (h *reluctantHost) Call(s *rkcyv1.Step) error {
+func (h *reluctantHost) Call(s *rkcyv1.Step, _ proto.Message) error {
 	h.refused = !h.refused
 	if h.refused {
 		return ErrSuspended
 	}
-	return h.world.Call(s)
+	return h.world.Call(s, nil)
 }
 
 func TestCoroutineContinuesItsFunction(t *testing.T) {

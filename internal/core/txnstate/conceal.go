@@ -79,9 +79,12 @@ func concealError(v *rkcyv1.Visit, r *rkcyv1.Response) {
 func concealKeys(v *rkcyv1.Visit, e *rkcyv1.Error) {
 	call := v.GetTxn().GetCall()
 	supplied := func(key string) bool { return key == call.GetKey() || bytes.Contains(call.GetPayload(), []byte(key)) }
-	keys := []string{e.GetDetails()[errdetail.Key], v.GetTarget().GetKey()}
-	for _, s := range NamedBy(v) {
-		keys = append(keys, s.GetKey())
+	var keys []string
+	if strings.Contains(e.GetMessage(), `"`) { // otherwise it quotes no key
+		keys = append(keys, e.GetDetails()[errdetail.Key], v.GetTarget().GetKey())
+		for _, s := range NamedBy(v) {
+			keys = append(keys, s.GetKey())
+		}
 	}
 	for _, key := range keys {
 		if quoted := strconv.Quote(key); strings.Contains(e.GetMessage(), quoted) && !supplied(key) {

@@ -37,6 +37,9 @@ func IsDeferred(s *rkcyv1.Step) bool {
 // the enclosing lengths.
 const FieldOverhead = 16
 
+// HasExtras reports whether the ExtrasSize of a change, which must not be nil, is above 0.
+func HasExtras(c *rkcyv1.Change) bool { return c.Before != nil || len(c.Events)+len(c.Calls) > 0 }
+
 // ExtrasSize returns an upper bound for the size of the before-image, the events and the scheduled calls of a change.
 func ExtrasSize(c *rkcyv1.Change) int {
 	n := EventsSize(c.GetEvents())

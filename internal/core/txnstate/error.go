@@ -77,10 +77,16 @@ func ErrorToProto(e *txn.Error) *rkcyv1.Error {
 		e = e.With(detailStaffCause, cause)
 	}
 	p := &rkcyv1.Error{Code: e.Code, Message: truncate(e.Message, maxErrorMessage)}
-	for _, k := range slices.Sorted(maps.Keys(e.Details)) { // sorted, so that every run keeps the same details
-		if p.Details == nil {
-			p.Details = map[string]string{}
-		}
+	if len(e.Details) == 0 {
+		return p
+	}
+	keys := make([]string, 0, 8)
+	for k := range e.Details {
+		keys = append(keys, k)
+	}
+	slices.Sort(keys) // so that every run keeps the same details
+	p.Details = map[string]string{}
+	for _, k := range keys {
 		if len(p.Details) == maxErrorDetails {
 			break
 		}
@@ -96,6 +102,9 @@ func truncate(s string, n int) string {
 			n--
 		}
 		s = s[:n] + "…"
+	}
+	if utf8.ValidString(s) { // this takes a tenth as long as the replacement, even if that finds nothing
+		return s
 	}
 	return strings.ToValidUTF8(s, "\uFFFD")
 }

@@ -106,3 +106,8 @@ func ErrDeadline(v *rkcyv1.Visit) *txn.Error {
 	// The code alone leaves clients in doubt, because proxies and gRPC itself use it too.
 	return err.With(errdetail.Outcome, errdetail.OutcomeNone)
 }
+
+// NamesInstances reports whether Upcoming may return any step. It does not for a function that has yet to run.
+func NamesInstances(v *rkcyv1.Visit) bool {
+	return len(v.Steps)+len(v.Hints)+len(v.Upgrades) > 0 || v.Saga != nil || v.Txn.GetCall().GetFunction() == ""
+}

@@ -26,8 +26,7 @@ type Request struct {
 	// Writer and Sequence are set by the queue, and are the same on every route.
 	Writer, Sequence uint64
 
-	// Txn is the transaction that the request starts, or nil. Its strings are valid UTF-8. Txn and Target must not be
-	// used with reflection, which writes to a message.
+	// Txn is the transaction that the request starts, or nil. Its strings are valid UTF-8.
 	Txn *rkcyv1.Transaction
 	// Target and CutNumber are the fields of that name in the transaction's first visit.
 	Target    *rkcyv1.Step
@@ -40,9 +39,22 @@ type Request struct {
 
 // Visit returns the first visit of r.Txn, which must not be nil. The result shares Txn and Target with r.
 func (r *Request) Visit() *rkcyv1.Visit {
-	return &rkcyv1.Visit{
-		Txn: r.Txn, Attempt: 1, CheckIdempotency: r.Txn.Idempotency != nil, Target: r.Target, CutNumber: r.CutNumber,
-	}
+	v := &rkcyv1.Visit{}
+	r.FillVisit(v)
+	return v
+}
+
+// FillVisit makes the empty message v the result of Visit.
+func (r *Request) FillVisit(v *rkcyv1.Visit) {
+	v.Txn, v.Attempt, v.CheckIdempotency, v.Target, v.CutNumber = r.Txn, 1, r.Txn.Idempotency != nil, r.Target, r.CutNumber
+}
+
+// IsRequest reports whether v is as an edge sends it: no worker has checked its key, or has run or forwarded it.
+func IsRequest(v *rkcyv1.Visit) bool {
+	noted := len(v.Constraints)+len(v.Upgrades)+len(v.Hints)+len(v.Turns) > 0 || v.Reads != nil || v.InPlace
+	tried := v.Tries|v.Reloads|v.Mismatches != 0 || v.TimeMs != 0
+	namesInstance := v.Target != nil && v.Target.Access != rkcyv1.Access_ACCESS_NONE
+	return IsFirstVisit(v) && v.CheckIdempotency == (v.Txn.GetIdempotency() != nil) && !noted && !tried && !namesInstance
 }
 
 // Record encodes r.
@@ -91,11 +103,16 @@ type Committed struct {
 }
 
 // CommittedOf converts a response with a valid id, ignoring its error. The result shares the memory of r.Value.
-func CommittedOf(r *rkcyv1.Response) Committed {
-	result := txn.Result{ID: txn.ID(r.GetTxnId()), Attempts: int(r.GetAttempts()), Value: r.GetValue(), Version: r.GetVersion()}
-	if original := r.GetOriginalTxnId(); len(original) == len(result.ID) {
-		result.ID = txn.ID(original)
-		result.Repeated = true
+func CommittedOf(r *rkcyv1.Response) (c Committed) {
+	c.Fill(r)
+	return c
+}
+
+// Fill makes the empty c the result of CommittedOf.
+func (c *Committed) Fill(r *rkcyv1.Response) {
+	c.CutNumber = r.CutNumber
+	c.Result.ID, c.Result.Attempts, c.Result.Value, c.Result.Version = txn.ID(r.TxnId), int(r.Attempts), r.Value, r.Version
+	if len(r.OriginalTxnId) == len(c.Result.ID) {
+		c.Result.ID, c.Result.Repeated = txn.ID(r.OriginalTxnId), true
 	}
-	return Committed{Result: result, CutNumber: r.GetCutNumber()}
 }

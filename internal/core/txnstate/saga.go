@@ -3,7 +3,6 @@ package txnstate
 import (
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -159,13 +158,15 @@ func sagaFailure(v *rkcyv1.Visit, err *rkcyv1.Error, details map[string]string) 
 	return response(v, &rkcyv1.Response{Error: AddDetails(AddDetails(err, failureDetails(v)), details)})
 }
 
-// AddDetails adds details to e. They are added even if the handler's own details have already
+// AddDetails adds details of the platform to e. They are added even if the handler's own details have already
 // reached the limit.
 func AddDetails(e *rkcyv1.Error, details map[string]string) *rkcyv1.Error {
 	if e.Details == nil && len(details) > 0 {
 		e.Details = map[string]string{}
 	}
-	maps.Copy(e.Details, ErrorToProto((&txn.Error{Details: details})).GetDetails())
+	for k, value := range details {
+		e.Details[k] = truncate(value, maxErrorDetail)
+	}
 	return e
 }
 

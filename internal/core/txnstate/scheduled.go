@@ -78,8 +78,8 @@ func WasScheduled(id txn.ID) bool { return id[6]>>4 == derivedVersion }
 // DueMs returns the time for which t was scheduled, or 0. Unlike Transaction.not_before_ms, it is not moved by
 // a late start, a retry or the waits of a saga.
 func DueMs(t *rkcyv1.Transaction) int64 {
-	id, _ := IDFromBytes(t.GetId())
-	if t.GetEffectiveTimeMs() > t.GetSubmitTimeMs() || WasScheduled(id) {
+	id := t.GetId()
+	if t.GetEffectiveTimeMs() > t.GetSubmitTimeMs() || len(id) == len(txn.ID{}) && WasScheduled(txn.ID(id)) {
 		return t.GetEffectiveTimeMs()
 	}
 	return 0
@@ -110,7 +110,7 @@ func schedulePayload(name string, s txn.Step, outlives bool) (*rkcyv1.SchedulePa
 	}
 	p := &rkcyv1.SchedulePayload{Name: name, Call: &rkcyv1.Step{}, Saga: s.Saga, NotBeforeMs: max(startMs, 0), Outlives: outlives}
 	s.Saga, s.NotBefore = false, time.Time{}
-	payload, err := (*Arena)(nil).EncodeStep(p.GetCall(), &s, s.IsExternal)
+	payload, err := (*Scratch)(nil).EncodeStep(p.GetCall(), &s, s.IsExternal)
 	if err != nil {
 		return nil, errors.New(err.Message)
 	}

@@ -101,13 +101,13 @@ func TestPayloadsDropUnknownFields(t *testing.T) {
 		t.Fatal(err)
 	}
 	in.ProtoReflect().SetUnknown(protowire.AppendVarint(protowire.AppendTag(nil, 1000, protowire.VarintType), 1))
-	if _, got, err := (*Arena)(nil).encodePayload(in, false); err != nil || !bytes.Equal(got, want) {
+	if _, got, err := (*Scratch)(nil).encodePayload(in, false); err != nil || !bytes.Equal(got, want) {
 		t.Errorf("the payload is %x, %v; want %x", got, err, want)
 	}
 	if got := rkcyimpl.UpdatePayload(in, txn.AllFields).(interface{ GetValue() []byte }).GetValue(); !bytes.Equal(got, want) {
 		t.Errorf("update has %x, want %x", got, want)
 	}
-	for _, a := range []*Arena{nil, {}} { // a replay has no arena
+	for _, a := range []*Scratch{nil, {}} { // a replay has no scratch memory
 		call := &rkcyv1.Step{}
 		if _, err := a.EncodeStep(call, &txn.Step{Function: "f", Payload: in}, false); err != nil ||
 			len(call.GetPayload()) != proto.Size(in) {

@@ -73,7 +73,8 @@ func containsPartition(list []*rkcyv1.Participant, topic string, partition int32
 
 // Success makes r the response of a transaction that has committed with the given result, and returns it.
 func Success(r *rkcyv1.Response, v *rkcyv1.Visit, result *rkcyv1.StepResult) *rkcyv1.Response {
-	*r = rkcyv1.Response{Value: result.GetValue(), Version: result.GetVersion()}
+	*r = rkcyv1.Response{}
+	r.Value, r.Version = result.GetValue(), result.GetVersion()
 	return response(v, r)
 }
 
@@ -83,29 +84,32 @@ func Failure(v *rkcyv1.Visit, err *txn.Error) *rkcyv1.Response {
 }
 
 func response(v *rkcyv1.Visit, r *rkcyv1.Response) *rkcyv1.Response {
-	r.TxnId = v.GetTxn().GetId()
-	r.Edge = v.GetTxn().GetReplyTo().GetEdge()
-	if v.GetTxn().GetEndUser() {
-		r.Submitter = Submitter(CallerOf(v.GetTxn()))
-		concealError(v, r)
-	} else if v.GetTxn().GetCall().GetFunction() != "" {
-		r.Submitter = StaffSubmitter(CallerOf(v.GetTxn()))
+	t := v.Txn
+	call := t.Call
+	if call == nil { // the visit is invalid
+		call = &rkcyv1.Step{}
 	}
-	if IsLive(v.GetTxn()) {
+	r.TxnId, r.Edge = t.Id, t.ReplyTo.GetEdge()
+	if t.EndUser {
+		r.Submitter = Submitter(CallerOf(t))
+		concealError(v, r)
+	} else if call.Function != "" && t.CallerName != "" {
+		r.Submitter = StaffSubmitter(CallerOf(t))
+	}
+	if IsLive(t) {
 		r.Reads = readSetOf(v)
-		if lacksMembership(v, r.GetError()) { // another caller's run might not have needed that row
+		if lacksMembership(v, r.Error) { // another caller's run might not have needed that row
 			r.Reads.Caller = true
 		}
 	}
-	call := v.GetTxn().GetCall()
-	r.Function, r.Concern, r.Command = call.GetFunction(), call.GetConcern(), call.GetCommand()
-	r.AsCaller = call.GetAsCaller() && v.GetTxn().GetEndUser()
-	r.Attempts = v.GetAttempt()
-	if IsSaga(v.GetTxn()) && v.GetAttempt() > 1 { // its attempt number counts steps too
-		r.Attempts, r.SagaAttempt = 1, v.GetAttempt()
+	r.Function, r.Concern, r.Command = call.Function, call.Concern, call.Command
+	r.AsCaller = call.AsCaller && t.EndUser
+	r.Attempts = v.Attempt
+	if IsSaga(t) && v.Attempt > 1 { // its attempt number counts steps too
+		r.Attempts, r.SagaAttempt = 1, v.Attempt
 	}
-	for _, c := range v.GetSaga().GetCommits() {
-		if !slices.ContainsFunc(r.GetCommits(), func(m *rkcyv1.Marker) bool { return m.GetAttempt() == c.GetMarker().GetAttempt() }) {
+	for _, c := range v.Saga.GetCommits() {
+		if !slices.ContainsFunc(r.Commits, func(m *rkcyv1.Marker) bool { return m.GetAttempt() == c.GetMarker().GetAttempt() }) {
 			r.Commits = append(r.Commits, c.GetMarker())
 		}
 	}

@@ -192,9 +192,9 @@ func (w *Watcher) leave() {
 }
 
 func idOf(step txn.Step) (callID, error) {
-	var heap *txnstate.Arena
+	var noScratch *txnstate.Scratch
 	encoded := &rkcyv1.Step{}
-	payload, invalid := heap.EncodeStep(encoded, &step, false)
+	payload, invalid := noScratch.EncodeStep(encoded, &step, false)
 	if invalid != nil {
 		return callID{}, invalid
 	}

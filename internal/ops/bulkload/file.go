@@ -193,7 +193,7 @@ func (r *reader) fit(key string, instance proto.Message) error {
 // that only a processor has. Its verdict is left to the processor for the same reason.
 func (r *reader) validate(key string, instance proto.Message) (returned bool) {
 	defer func() { _ = recover() }()
-	ctx := handlerctx.New(handlerctx.Inputs{Concern: r.concern.Name, Key: key, Effective: r.now})
+	ctx := handlerctx.New(&handlerctx.Inputs{Effective: r.now}, r.concern.Name, key)
 	_ = r.concern.ValidateCreate(concern.Context(ctx), instance)
 	return true
 }

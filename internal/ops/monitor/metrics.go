@@ -113,6 +113,11 @@ func (m *Monitor) observeProcessor(i *telemetry.Instruments, current *processor.
 			s(float64(count), attribute.String(telemetry.LabelCode, codeLabel(errcode.Code(code))))
 		}
 	})
+	i.Observe("rkcy.transactions.started", func(s telemetry.Sample) {
+		for path, count := range current.Stats.Paths {
+			s(float64(count), attribute.String(telemetry.LabelPath, engine.Path(path).String()))
+		}
+	})
 	i.Observe("rkcy.partitions.owned", func(s telemetry.Sample) {
 		owned := m.cfg.ownedPartitions()
 		for _, c := range m.cfg.Router.Config().GetConcerns() { // after a rollback, it also owns Concerns that it lacks

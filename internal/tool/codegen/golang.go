@@ -370,6 +370,7 @@ func (p *goPrinter) constructor() {
 	p.indexDefinitions()
 	if p.fitted() {
 		p.P("Fit: ", columnPackage.Ident("Fit"), "(new(", t, ")),")
+		p.P("FitsBelow: ", columnPackage.Ident("FitsBelow"), "(new(", t, ")),")
 	}
 	p.P("}")
 	p.rule(h, d, "ValidateCreate", "in")

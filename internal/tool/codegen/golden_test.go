@@ -269,7 +269,7 @@ func TestSteps(t *testing.T) {
 func TestDefinitionCallsTheHandler(t *testing.T) {
 	h := &wallets{}
 	d := plain.NewWallet(h)
-	ctx := concern.Context(handlerctx.New(handlerctx.Inputs{Concern: "wallet", Key: "w1"}))
+	ctx := concern.Context(handlerctx.New(nil, "wallet", "w1"))
 	wallet := d.New().(*plain.Wallet)
 	wallet.WalletId, wallet.Owner = "w1", "ann"
 	if key := d.KeyOf(wallet); key != "w1" {

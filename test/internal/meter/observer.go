@@ -15,32 +15,23 @@ const timedPerBatch = 8
 type observer struct {
 	// runs counts the outermost executions of the batch, and stride is how many of them share one measurement.
 	runs, stride int
-	// skipped is the nesting depth of the running executions if they are not timed, and otherwise 0.
-	skipped int
 	// running holds the starts of the running executions that are timed.
 	running   []time.Time
 	durations []time.Duration
 }
 
-func (o *observer) Started(*rkcyv1.Visit) {
-	// The outermost execution decides for those within it.
-	skip := o.skipped > 0
-	if !skip && len(o.running) == 0 {
+func (o *observer) Started(*rkcyv1.Visit) (timed bool) {
+	if len(o.running) == 0 {
 		o.runs++
-		skip = o.stride > 1 && o.runs%o.stride != 0
-	}
-	if skip {
-		o.skipped++
-		return
+		if o.stride > 1 && o.runs%o.stride != 0 {
+			return false
+		}
 	}
 	o.running = append(o.running, time.Now())
+	return true
 }
 
 func (o *observer) Finished(engine.Execution) {
-	if o.skipped > 0 {
-		o.skipped--
-		return
-	}
 	last, ended := len(o.running)-1, time.Now()
 	o.durations = append(o.durations, ended.Sub(o.running[last]))
 	o.running = o.running[:last]

@@ -1,7 +1,6 @@
 package meter
 
 import (
-	"cmp"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,22 +19,22 @@ type watchdog struct {
 	active  atomic.Uint64
 
 	mu          sync.Mutex
-	run         runningCode
+	run         runningHandler
 	runTimedOut atomic.Bool
 }
 
 // runningCode is a call of a handler, or a run of a function.
 type runningCode struct {
-	id                    txn.ID
-	concern, key, command string
-	sequence              uint64
+	visit    *rkcyv1.Visit
+	step     *rkcyv1.Step
+	sequence uint64
 }
 
-func (d *watchdog) BeginRun(id txn.ID, function string) uint64 {
+func (d *watchdog) BeginRun(v *rkcyv1.Visit, s *rkcyv1.Step) uint64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.calls++
-	d.run = runningCode{id: id, command: function, sequence: d.calls}
+	d.run = runningHandler{id: txn.ID(v.GetTxn().GetId()), function: s.GetFunction(), sequence: d.calls}
 	d.runTimedOut.Store(false)
 	return d.calls
 }
@@ -52,11 +51,9 @@ func (d *watchdog) TimedOut() bool { return d.runTimedOut.Load() }
 
 func (d *watchdog) Now() time.Time { return d.now() }
 
-func (d *watchdog) Begin(id txn.ID, s *rkcyv1.Step) uint64 {
+func (d *watchdog) Begin(v *rkcyv1.Visit, s *rkcyv1.Step) uint64 {
 	d.calls++
-	h := &d.running
-	h.id, h.concern, h.key, h.sequence = id, s.GetConcern(), s.GetKey(), d.calls
-	h.command = cmp.Or(s.GetFunction(), s.GetCommand())
+	d.running = runningCode{v, s, d.calls}
 	d.active.Store(d.calls)
 	return d.calls
 }
@@ -66,4 +63,10 @@ func (d *watchdog) End(sequence uint64) {
 	if !ended {
 		panic("meter: the engine has ended code that was not the last to begin")
 	}
+}
+
+type runningHandler struct {
+	id                     txn.ID
+	concern, key, function string
+	sequence               uint64
 }

@@ -9,8 +9,8 @@ const (
 	wasteShare = 4
 )
 
-// An arena stores items in blocks. Bytes are written once and never reused: a block whose items have all been freed
-// or moved is left to the garbage collector. A reader can therefore keep an item without a copy or a lock.
+// An arena stores items in blocks. Once a batch has ended, its items never change: a block whose items have all been
+// freed or moved is left to the garbage collector. A direct read can therefore keep an item without a copy or a lock.
 type arena struct {
 	// blocks is indexed by location.block. vacant lists the indexes that have no block.
 	blocks []block

@@ -37,6 +37,7 @@ type modelWrite struct {
 
 type modelTable struct {
 	*Table
+	handles          map[string]Handle
 	entries          map[string]*modelEntry
 	locked, retained map[string]bool
 	changes          uint64
@@ -85,7 +86,7 @@ func (m *model) use(t *modelTable, key string) {
 		t.changes++
 		e.current, e.change = m.instance(), t.changes
 		e.pending = append(e.pending, modelWrite{m.batch, e.current})
-		t.Write(key, InstanceOf(e.current), t.changes, m.batch)
+		t.Write(t.handles[key], key, InstanceOf(e.current), t.changes, m.batch)
 	case op < 16 && e == nil:
 		e = &modelEntry{current: m.instance()}
 		if e.current.GetVersion() > 0 {
@@ -95,9 +96,11 @@ func (m *model) use(t *modelTable, key string) {
 		t.Load(key, e.current)
 		m.touch(e)
 	case op < 18:
-		if got, ok := t.Get(key); ok != (e != nil) || ok && !proto.Equal(got.Proto(), e.current) {
+		got, handle := t.Get(key)
+		if ok := handle.Found(); ok != (e != nil) || ok && !proto.Equal(got.Proto(), e.current) {
 			m.Fatalf("Get(%q) = %v, %t, want %v", key, got, ok, e)
 		}
+		t.handles[key] = handle // it must stay safe to use, whatever happens to the table
 		m.touch(e)
 	case op == 18 && t.locked[key]:
 		t.Unpin(key)
@@ -229,7 +232,7 @@ func TestCacheMatchesModel(t *testing.T) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			m := &model{T: t, rng: rand.New(rand.NewPCG(uint64(seed), 0)), cache: New(0)}
 			for range 2 {
-				table := &modelTable{newTable(), map[string]*modelEntry{}, map[string]bool{}, map[string]bool{}, 0}
+				table := &modelTable{newTable(), map[string]Handle{}, map[string]*modelEntry{}, map[string]bool{}, map[string]bool{}, 0}
 				m.tables = append(m.tables, table)
 				m.cache.Attach(table.Table)
 			}
@@ -275,7 +278,7 @@ func TestViewIsSafeDuringCompaction(t *testing.T) {
 	for batch, number := uint64(1), uint64(0); batch <= batches; batch++ {
 		for _, i := range rand.Perm(keys) {
 			number++
-			table.Write(strconv.Itoa(i), Instance{Value: bytes.Repeat([]byte{byte(batch)}, 50), Version: batch}, number, batch)
+			table.Write(Handle{}, strconv.Itoa(i), Instance{Value: bytes.Repeat([]byte{byte(batch)}, 50), Version: batch}, number, batch)
 		}
 		table.Commit(batch)
 		committed.Store(batch)
@@ -298,7 +301,7 @@ func TestGetAndWriteDoNotAllocate(t *testing.T) {
 		for _, key := range keys {
 			in, _ := table.Get(key)
 			number++
-			table.Write(key, in, number, batch)
+			table.Write(Handle{}, key, in, number, batch)
 		}
 		table.Commit(batch)
 		table.Advance(number)
@@ -320,7 +323,7 @@ func TestHeapMatchesBytes(t *testing.T) {
 	liveBefore, scannableBefore := heap()
 	table, in := newTable(), InstanceOf(instance(1))
 	for n := uint64(1); n < 4*keys; n++ {
-		table.Write(strconv.Itoa(rand.IntN(keys)), in, n, n)
+		table.Write(Handle{}, strconv.Itoa(rand.IntN(keys)), in, n, n)
 		table.Commit(n)
 	}
 	live, scannable := heap()

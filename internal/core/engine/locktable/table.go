@@ -192,6 +192,9 @@ func requestOf(v *rkcyv1.Visit, write bool) Request {
 	}
 }
 
+// IsFree reports whether no transaction holds, awaits or has reserved an instance, or has a turn at it.
+func (t *Table) IsFree(key string) bool { return len(t.entries) == 0 || t.entries[key] == nil }
+
 // Conflicts reports whether another transaction, or another attempt, holds a lock that conflicts with a visit.
 func (t *Table) Conflicts(v *rkcyv1.Visit, key string, write bool) bool {
 	s := t.entries[key]

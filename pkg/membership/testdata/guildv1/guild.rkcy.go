@@ -199,7 +199,8 @@ func NewRank(h RankHandler) rkcyimpl.Concern {
 			{Name: "rank_leaders2", Value: index_rank_leaders2.Value, Order: index_rank_leaders2.Order, Layout: index_rank_leaders2.Layout(), Inputs: index_rank_leaders2.Inputs},
 			{Name: "rank_roster", Value: index_rank_roster.Value, Order: index_rank_roster.Order, Layout: index_rank_roster.Layout(), Inputs: index_rank_roster.Inputs},
 		},
-		Fit: column.Fit(new(Rank)),
+		Fit:       column.Fit(new(Rank)),
+		FitsBelow: column.FitsBelow(new(Rank)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Rank) error

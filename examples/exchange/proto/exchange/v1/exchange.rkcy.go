@@ -576,7 +576,8 @@ func NewOrder(h OrderHandler) rkcyimpl.Concern {
 			{Name: "order_bids", Value: index_order_bids.Value, Order: index_order_bids.Order, Layout: index_order_bids.Layout(), Inputs: index_order_bids.Inputs},
 			{Name: "order_asks", Value: index_order_asks.Value, Order: index_order_asks.Order, Layout: index_order_asks.Layout(), Inputs: index_order_asks.Inputs},
 		},
-		Fit: column.Fit(new(Order)),
+		Fit:       column.Fit(new(Order)),
+		FitsBelow: column.FitsBelow(new(Order)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Order) error
@@ -741,11 +742,12 @@ type TradeHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewTrade(h TradeHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    TradeConcern,
-		New:     func() proto.Message { return new(Trade) },
-		KeyOf:   func(m proto.Message) string { return m.(*Trade).GetId() },
-		Mapping: TradeMapping(),
-		Fit:     column.Fit(new(Trade)),
+		Name:      TradeConcern,
+		New:       func() proto.Message { return new(Trade) },
+		KeyOf:     func(m proto.Message) string { return m.(*Trade).GetId() },
+		Mapping:   TradeMapping(),
+		Fit:       column.Fit(new(Trade)),
+		FitsBelow: column.FitsBelow(new(Trade)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Trade) error
@@ -951,7 +953,8 @@ func NewWithdrawal(h WithdrawalHandler) rkcyimpl.Concern {
 				},
 			},
 		},
-		Fit: column.Fit(new(Withdrawal)),
+		Fit:       column.Fit(new(Withdrawal)),
+		FitsBelow: column.FitsBelow(new(Withdrawal)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Withdrawal) error

@@ -337,11 +337,12 @@ type PaymentEventHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewPaymentEvent(h PaymentEventHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    PaymentEventConcern,
-		New:     func() proto.Message { return new(PaymentEvent) },
-		KeyOf:   func(m proto.Message) string { return m.(*PaymentEvent).GetId() },
-		Mapping: PaymentEventMapping(),
-		Fit:     column.Fit(new(PaymentEvent)),
+		Name:      PaymentEventConcern,
+		New:       func() proto.Message { return new(PaymentEvent) },
+		KeyOf:     func(m proto.Message) string { return m.(*PaymentEvent).GetId() },
+		Mapping:   PaymentEventMapping(),
+		Fit:       column.Fit(new(PaymentEvent)),
+		FitsBelow: column.FitsBelow(new(PaymentEvent)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *PaymentEvent) error

@@ -345,7 +345,8 @@ func NewMember(h MemberHandler) rkcyimpl.Concern {
 			{Name: "member_of_org", Value: index_member_of_org.Value, Order: index_member_of_org.Order, Layout: index_member_of_org.Layout(), Inputs: index_member_of_org.Inputs},
 			{Name: "member_admins", Value: index_member_admins.Value, Order: index_member_admins.Order, Layout: index_member_admins.Layout(), Inputs: index_member_admins.Inputs},
 		},
-		Fit: column.Fit(new(Member)),
+		Fit:       column.Fit(new(Member)),
+		FitsBelow: column.FitsBelow(new(Member)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Member) error
@@ -505,11 +506,12 @@ type InvitationHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewInvitation(h InvitationHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    InvitationConcern,
-		New:     func() proto.Message { return new(Invitation) },
-		KeyOf:   func(m proto.Message) string { return m.(*Invitation).GetCodeHash() },
-		Mapping: InvitationMapping(),
-		Fit:     column.Fit(new(Invitation)),
+		Name:      InvitationConcern,
+		New:       func() proto.Message { return new(Invitation) },
+		KeyOf:     func(m proto.Message) string { return m.(*Invitation).GetCodeHash() },
+		Mapping:   InvitationMapping(),
+		Fit:       column.Fit(new(Invitation)),
+		FitsBelow: column.FitsBelow(new(Invitation)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Invitation) error

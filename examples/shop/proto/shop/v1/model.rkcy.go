@@ -183,7 +183,8 @@ func NewProduct(h ProductHandler) rkcyimpl.Concern {
 				},
 			},
 		},
-		Fit: column.Fit(new(Product)),
+		Fit:       column.Fit(new(Product)),
+		FitsBelow: column.FitsBelow(new(Product)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Product) error
@@ -378,7 +379,8 @@ func NewCart(h CartHandler) rkcyimpl.Concern {
 				},
 			},
 		},
-		Fit: column.Fit(new(Cart)),
+		Fit:       column.Fit(new(Cart)),
+		FitsBelow: column.FitsBelow(new(Cart)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Cart) error
@@ -655,7 +657,8 @@ func NewOrder(h OrderHandler) rkcyimpl.Concern {
 				},
 			},
 		},
-		Fit: column.Fit(new(Order)),
+		Fit:       column.Fit(new(Order)),
+		FitsBelow: column.FitsBelow(new(Order)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Order) error

@@ -475,7 +475,8 @@ func NewSeat(h SeatHandler) rkcyimpl.Concern {
 			{Name: "seat_by_show_id", Value: func(m proto.Message) string { return m.(*Seat).GetShowId() }, Layout: "refers_to 2",
 				Inputs: rkcyimpl.ReferenceInputs("show_id")},
 		},
-		Fit: column.Fit(new(Seat)),
+		Fit:       column.Fit(new(Seat)),
+		FitsBelow: column.FitsBelow(new(Seat)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Seat) error

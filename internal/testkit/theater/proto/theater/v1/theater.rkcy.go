@@ -152,7 +152,8 @@ func NewSeat(h SeatHandler) rkcyimpl.Concern {
 			{Name: "seat_by_show", Value: index_seat_by_show.Value, Order: index_seat_by_show.Order, Layout: index_seat_by_show.Layout(), Inputs: index_seat_by_show.Inputs},
 			{Name: "seat_available", Value: index_seat_available.Value, Order: index_seat_available.Order, Layout: index_seat_available.Layout(), Inputs: index_seat_available.Inputs},
 		},
-		Fit: column.Fit(new(Seat)),
+		Fit:       column.Fit(new(Seat)),
+		FitsBelow: column.FitsBelow(new(Seat)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Seat) error

@@ -123,11 +123,12 @@ type PlaceHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewPlace(h PlaceHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    PlaceConcern,
-		New:     func() proto.Message { return new(Place) },
-		KeyOf:   func(m proto.Message) string { return m.(*Place).GetId() },
-		Mapping: PlaceMapping(),
-		Fit:     column.Fit(new(Place)),
+		Name:      PlaceConcern,
+		New:       func() proto.Message { return new(Place) },
+		KeyOf:     func(m proto.Message) string { return m.(*Place).GetId() },
+		Mapping:   PlaceMapping(),
+		Fit:       column.Fit(new(Place)),
+		FitsBelow: column.FitsBelow(new(Place)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Place) error

@@ -178,7 +178,8 @@ func NewOrder(h OrderHandler) rkcyimpl.Concern {
 		References: []rkcyimpl.Reference{
 			{Concern: CustomerConcern, Key: column.Reference(new(Order), 0)},
 		},
-		Fit: column.Fit(new(Order)),
+		Fit:       column.Fit(new(Order)),
+		FitsBelow: column.FitsBelow(new(Order)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Order) error
@@ -544,11 +545,12 @@ type SeatHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewSeat(h SeatHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    SeatConcern,
-		New:     func() proto.Message { return new(Seat) },
-		KeyOf:   func(m proto.Message) string { return m.(*Seat).GetId() },
-		Mapping: SeatMapping(),
-		Fit:     column.Fit(new(Seat)),
+		Name:      SeatConcern,
+		New:       func() proto.Message { return new(Seat) },
+		KeyOf:     func(m proto.Message) string { return m.(*Seat).GetId() },
+		Mapping:   SeatMapping(),
+		Fit:       column.Fit(new(Seat)),
+		FitsBelow: column.FitsBelow(new(Seat)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Seat) error
@@ -716,11 +718,12 @@ type PriceHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewPrice(h PriceHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    PriceConcern,
-		New:     func() proto.Message { return new(Price) },
-		KeyOf:   func(m proto.Message) string { return m.(*Price).GetId() },
-		Mapping: PriceMapping(),
-		Fit:     column.Fit(new(Price)),
+		Name:      PriceConcern,
+		New:       func() proto.Message { return new(Price) },
+		KeyOf:     func(m proto.Message) string { return m.(*Price).GetId() },
+		Mapping:   PriceMapping(),
+		Fit:       column.Fit(new(Price)),
+		FitsBelow: column.FitsBelow(new(Price)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Price) error

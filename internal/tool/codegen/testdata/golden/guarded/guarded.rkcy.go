@@ -257,7 +257,8 @@ func NewHero(h HeroHandler) rkcyimpl.Concern {
 		Indexes: []rkcyimpl.Index{
 			{Name: "hero_by_name", Value: index_hero_by_name.Value, Order: index_hero_by_name.Order, Layout: index_hero_by_name.Layout(), Inputs: index_hero_by_name.Inputs},
 		},
-		Fit: column.Fit(new(Hero)),
+		Fit:       column.Fit(new(Hero)),
+		FitsBelow: column.FitsBelow(new(Hero)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Hero) error
@@ -421,11 +422,12 @@ type DiaryHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewDiary(h DiaryHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    DiaryConcern,
-		New:     func() proto.Message { return new(Diary) },
-		KeyOf:   func(m proto.Message) string { return m.(*Diary).GetId() },
-		Mapping: DiaryMapping(),
-		Fit:     column.Fit(new(Diary)),
+		Name:      DiaryConcern,
+		New:       func() proto.Message { return new(Diary) },
+		KeyOf:     func(m proto.Message) string { return m.(*Diary).GetId() },
+		Mapping:   DiaryMapping(),
+		Fit:       column.Fit(new(Diary)),
+		FitsBelow: column.FitsBelow(new(Diary)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Diary) error
@@ -585,11 +587,12 @@ type LedgerHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewLedger(h LedgerHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    LedgerConcern,
-		New:     func() proto.Message { return new(Ledger) },
-		KeyOf:   func(m proto.Message) string { return m.(*Ledger).GetId() },
-		Mapping: LedgerMapping(),
-		Fit:     column.Fit(new(Ledger)),
+		Name:      LedgerConcern,
+		New:       func() proto.Message { return new(Ledger) },
+		KeyOf:     func(m proto.Message) string { return m.(*Ledger).GetId() },
+		Mapping:   LedgerMapping(),
+		Fit:       column.Fit(new(Ledger)),
+		FitsBelow: column.FitsBelow(new(Ledger)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Ledger) error
@@ -954,11 +957,12 @@ type RankHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewRank(h RankHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    RankConcern,
-		New:     func() proto.Message { return new(Rank) },
-		KeyOf:   func(m proto.Message) string { return m.(*Rank).GetId() },
-		Mapping: RankMapping(),
-		Fit:     column.Fit(new(Rank)),
+		Name:      RankConcern,
+		New:       func() proto.Message { return new(Rank) },
+		KeyOf:     func(m proto.Message) string { return m.(*Rank).GetId() },
+		Mapping:   RankMapping(),
+		Fit:       column.Fit(new(Rank)),
+		FitsBelow: column.FitsBelow(new(Rank)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Rank) error

@@ -204,7 +204,8 @@ func NewShipment(h ShipmentHandler) rkcyimpl.Concern {
 			{Name: "shipment_by_carrier", Value: index_shipment_by_carrier.Value, Order: index_shipment_by_carrier.Order, Layout: index_shipment_by_carrier.Layout(), Inputs: index_shipment_by_carrier.Inputs},
 			{Name: "shipment_unsent", Value: index_shipment_unsent.Value, Order: index_shipment_unsent.Order, Layout: index_shipment_unsent.Layout(), Inputs: index_shipment_unsent.Inputs},
 		},
-		Fit: column.Fit(new(Shipment)),
+		Fit:       column.Fit(new(Shipment)),
+		FitsBelow: column.FitsBelow(new(Shipment)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Shipment) error
@@ -409,7 +410,8 @@ func NewTicket(h TicketHandler) rkcyimpl.Concern {
 			{Name: "ticket_by_kinds", Value: index_ticket_by_kinds.Value, Order: index_ticket_by_kinds.Order, Layout: index_ticket_by_kinds.Layout(), Inputs: index_ticket_by_kinds.Inputs},
 			{Name: "ticket_by_owner", Value: index_ticket_by_owner.Value, Order: index_ticket_by_owner.Order, Layout: index_ticket_by_owner.Layout(), Inputs: index_ticket_by_owner.Inputs},
 		},
-		Fit: column.Fit(new(Ticket)),
+		Fit:       column.Fit(new(Ticket)),
+		FitsBelow: column.FitsBelow(new(Ticket)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Ticket) error

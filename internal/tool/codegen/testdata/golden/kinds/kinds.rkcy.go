@@ -312,11 +312,12 @@ type IndexedHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewIndexed(h IndexedHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    IndexedConcern,
-		New:     func() proto.Message { return new(Indexed) },
-		KeyOf:   func(m proto.Message) string { return m.(*Indexed).GetId() },
-		Mapping: IndexedMapping(),
-		Fit:     column.Fit(new(Indexed)),
+		Name:      IndexedConcern,
+		New:       func() proto.Message { return new(Indexed) },
+		KeyOf:     func(m proto.Message) string { return m.(*Indexed).GetId() },
+		Mapping:   IndexedMapping(),
+		Fit:       column.Fit(new(Indexed)),
+		FitsBelow: column.FitsBelow(new(Indexed)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Indexed) error

@@ -123,11 +123,12 @@ type TreeHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewTree(h TreeHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    TreeConcern,
-		New:     func() proto.Message { return new(Tree) },
-		KeyOf:   func(m proto.Message) string { return m.(*Tree).GetId() },
-		Mapping: TreeMapping(),
-		Fit:     column.Fit(new(Tree)),
+		Name:      TreeConcern,
+		New:       func() proto.Message { return new(Tree) },
+		KeyOf:     func(m proto.Message) string { return m.(*Tree).GetId() },
+		Mapping:   TreeMapping(),
+		Fit:       column.Fit(new(Tree)),
+		FitsBelow: column.FitsBelow(new(Tree)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Tree) error

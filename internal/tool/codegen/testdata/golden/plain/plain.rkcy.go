@@ -205,7 +205,8 @@ func NewWallet(h WalletHandler) rkcyimpl.Concern {
 				},
 			},
 		},
-		Fit: column.Fit(new(Wallet)),
+		Fit:       column.Fit(new(Wallet)),
+		FitsBelow: column.FitsBelow(new(Wallet)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Wallet) error

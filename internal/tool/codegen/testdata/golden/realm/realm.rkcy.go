@@ -381,7 +381,8 @@ func NewPurse(h PurseHandler) rkcyimpl.Concern {
 			{Name: "purse_by_owner", Value: index_purse_by_owner.Value, Order: index_purse_by_owner.Order, Layout: index_purse_by_owner.Layout(), Inputs: index_purse_by_owner.Inputs, PartitionKey: 2},
 			{Name: "purse_by_sponsor", Value: index_purse_by_sponsor.Value, Order: index_purse_by_sponsor.Order, Layout: index_purse_by_sponsor.Layout(), Inputs: index_purse_by_sponsor.Inputs},
 		},
-		Fit: column.Fit(new(Purse)),
+		Fit:       column.Fit(new(Purse)),
+		FitsBelow: column.FitsBelow(new(Purse)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Purse) error
@@ -583,7 +584,8 @@ func NewGuild(h GuildHandler) rkcyimpl.Concern {
 				Value:        column.Unique(new(Guild), 0),
 			},
 		},
-		Fit: column.Fit(new(Guild)),
+		Fit:       column.Fit(new(Guild)),
+		FitsBelow: column.FitsBelow(new(Guild)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Guild) error

@@ -157,7 +157,8 @@ func NewCompany(h CompanyHandler) rkcyimpl.Concern {
 				Value: func(m proto.Message) string { return m.(*Company).GetTaxNumber() },
 			},
 		},
-		Fit: column.Fit(new(Company)),
+		Fit:       column.Fit(new(Company)),
+		FitsBelow: column.FitsBelow(new(Company)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Company) error

@@ -121,11 +121,12 @@ type UserHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewUser(h UserHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    UserConcern,
-		New:     func() proto.Message { return new(User) },
-		KeyOf:   func(m proto.Message) string { return m.(*User).GetOrder() },
-		Mapping: UserMapping(),
-		Fit:     column.Fit(new(User)),
+		Name:      UserConcern,
+		New:       func() proto.Message { return new(User) },
+		KeyOf:     func(m proto.Message) string { return m.(*User).GetOrder() },
+		Mapping:   UserMapping(),
+		Fit:       column.Fit(new(User)),
+		FitsBelow: column.FitsBelow(new(User)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *User) error

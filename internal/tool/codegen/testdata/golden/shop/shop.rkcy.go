@@ -182,7 +182,8 @@ func NewStock(h StockHandler) rkcyimpl.Concern {
 				},
 			},
 		},
-		Fit: column.Fit(new(Stock)),
+		Fit:       column.Fit(new(Stock)),
+		FitsBelow: column.FitsBelow(new(Stock)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Stock) error
@@ -402,6 +403,7 @@ func NewWallet(h WalletHandler) rkcyimpl.Concern {
 		},
 		ValidateDelete: func(_ concern.Context, m proto.Message) error { return column.CheckDelete(m) },
 		Fit:            column.Fit(new(Wallet)),
+		FitsBelow:      column.FitsBelow(new(Wallet)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Wallet) error

@@ -168,7 +168,8 @@ func NewUserAccount(h UserAccountHandler) rkcyimpl.Concern {
 				Value: func(m proto.Message) string { return concern.Normalize(m.(*UserAccount).GetName()) },
 			},
 		},
-		Fit: column.Fit(new(UserAccount)),
+		Fit:       column.Fit(new(UserAccount)),
+		FitsBelow: column.FitsBelow(new(UserAccount)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *UserAccount) error
@@ -494,11 +495,12 @@ type MailboxHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewMailbox(h MailboxHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    MailboxConcern,
-		New:     func() proto.Message { return new(Mailbox) },
-		KeyOf:   func(m proto.Message) string { return m.(*Mailbox).GetId() },
-		Mapping: MailboxMapping(),
-		Fit:     column.Fit(new(Mailbox)),
+		Name:      MailboxConcern,
+		New:       func() proto.Message { return new(Mailbox) },
+		KeyOf:     func(m proto.Message) string { return m.(*Mailbox).GetId() },
+		Mapping:   MailboxMapping(),
+		Fit:       column.Fit(new(Mailbox)),
+		FitsBelow: column.FitsBelow(new(Mailbox)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Mailbox) error
@@ -659,11 +661,12 @@ type RevocationPageHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewRevocationPage(h RevocationPageHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    RevocationPageConcern,
-		New:     func() proto.Message { return new(RevocationPage) },
-		KeyOf:   func(m proto.Message) string { return m.(*RevocationPage).GetId() },
-		Mapping: RevocationPageMapping(),
-		Fit:     column.Fit(new(RevocationPage)),
+		Name:      RevocationPageConcern,
+		New:       func() proto.Message { return new(RevocationPage) },
+		KeyOf:     func(m proto.Message) string { return m.(*RevocationPage).GetId() },
+		Mapping:   RevocationPageMapping(),
+		Fit:       column.Fit(new(RevocationPage)),
+		FitsBelow: column.FitsBelow(new(RevocationPage)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *RevocationPage) error

@@ -821,7 +821,8 @@ func NewScore(h ScoreHandler) rkcyimpl.Concern {
 		Indexes: []rkcyimpl.Index{
 			{Name: "score_ranking", Value: index_score_ranking.Value, Order: index_score_ranking.Order, Layout: index_score_ranking.Layout(), Inputs: index_score_ranking.Inputs},
 		},
-		Fit: column.Fit(new(Score)),
+		Fit:       column.Fit(new(Score)),
+		FitsBelow: column.FitsBelow(new(Score)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Score) error
@@ -1013,11 +1014,12 @@ type MemberHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewMember(h MemberHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    MemberConcern,
-		New:     func() proto.Message { return new(Member) },
-		KeyOf:   func(m proto.Message) string { return m.(*Member).GetId() },
-		Mapping: MemberMapping(),
-		Fit:     column.Fit(new(Member)),
+		Name:      MemberConcern,
+		New:       func() proto.Message { return new(Member) },
+		KeyOf:     func(m proto.Message) string { return m.(*Member).GetId() },
+		Mapping:   MemberMapping(),
+		Fit:       column.Fit(new(Member)),
+		FitsBelow: column.FitsBelow(new(Member)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Member) error
@@ -1175,11 +1177,12 @@ type NoticeHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewNotice(h NoticeHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    NoticeConcern,
-		New:     func() proto.Message { return new(Notice) },
-		KeyOf:   func(m proto.Message) string { return m.(*Notice).GetId() },
-		Mapping: NoticeMapping(),
-		Fit:     column.Fit(new(Notice)),
+		Name:      NoticeConcern,
+		New:       func() proto.Message { return new(Notice) },
+		KeyOf:     func(m proto.Message) string { return m.(*Notice).GetId() },
+		Mapping:   NoticeMapping(),
+		Fit:       column.Fit(new(Notice)),
+		FitsBelow: column.FitsBelow(new(Notice)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Notice) error

@@ -127,11 +127,12 @@ type ArticleHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewArticle(h ArticleHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    ArticleConcern,
-		New:     func() proto.Message { return new(Article) },
-		KeyOf:   func(m proto.Message) string { return m.(*Article).GetId() },
-		Mapping: ArticleMapping(),
-		Fit:     column.Fit(new(Article)),
+		Name:      ArticleConcern,
+		New:       func() proto.Message { return new(Article) },
+		KeyOf:     func(m proto.Message) string { return m.(*Article).GetId() },
+		Mapping:   ArticleMapping(),
+		Fit:       column.Fit(new(Article)),
+		FitsBelow: column.FitsBelow(new(Article)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Article) error
@@ -289,11 +290,12 @@ type NoteHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewNote(h NoteHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    NoteConcern,
-		New:     func() proto.Message { return new(Note) },
-		KeyOf:   func(m proto.Message) string { return m.(*Note).GetId() },
-		Mapping: NoteMapping(),
-		Fit:     column.Fit(new(Note)),
+		Name:      NoteConcern,
+		New:       func() proto.Message { return new(Note) },
+		KeyOf:     func(m proto.Message) string { return m.(*Note).GetId() },
+		Mapping:   NoteMapping(),
+		Fit:       column.Fit(new(Note)),
+		FitsBelow: column.FitsBelow(new(Note)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Note) error
@@ -484,11 +486,12 @@ type MemberHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewMember(h MemberHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    MemberConcern,
-		New:     func() proto.Message { return new(Member) },
-		KeyOf:   func(m proto.Message) string { return m.(*Member).GetId() },
-		Mapping: MemberMapping(),
-		Fit:     column.Fit(new(Member)),
+		Name:      MemberConcern,
+		New:       func() proto.Message { return new(Member) },
+		KeyOf:     func(m proto.Message) string { return m.(*Member).GetId() },
+		Mapping:   MemberMapping(),
+		Fit:       column.Fit(new(Member)),
+		FitsBelow: column.FitsBelow(new(Member)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Member) error

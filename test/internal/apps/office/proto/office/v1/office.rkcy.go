@@ -160,7 +160,8 @@ func NewNote(h NoteHandler) rkcyimpl.Concern {
 		Indexes: []rkcyimpl.Index{
 			{Name: "note_by_text", Value: index_note_by_text.Value, Order: index_note_by_text.Order, Layout: index_note_by_text.Layout(), Inputs: index_note_by_text.Inputs},
 		},
-		Fit: column.Fit(new(Note)),
+		Fit:       column.Fit(new(Note)),
+		FitsBelow: column.FitsBelow(new(Note)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Note) error
@@ -390,7 +391,8 @@ func NewProfile(h ProfileHandler) rkcyimpl.Concern {
 		Level: func(caller txn.Caller, m proto.Message) concern.Level {
 			return h.Visibility(caller, m.(*Profile))
 		},
-		Fit: column.Fit(new(Profile)),
+		Fit:       column.Fit(new(Profile)),
+		FitsBelow: column.FitsBelow(new(Profile)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Profile) error
@@ -552,11 +554,12 @@ type BoardHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewBoard(h BoardHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    BoardConcern,
-		New:     func() proto.Message { return new(Board) },
-		KeyOf:   func(m proto.Message) string { return m.(*Board).GetId() },
-		Mapping: BoardMapping(),
-		Fit:     column.Fit(new(Board)),
+		Name:      BoardConcern,
+		New:       func() proto.Message { return new(Board) },
+		KeyOf:     func(m proto.Message) string { return m.(*Board).GetId() },
+		Mapping:   BoardMapping(),
+		Fit:       column.Fit(new(Board)),
+		FitsBelow: column.FitsBelow(new(Board)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Board) error

@@ -125,11 +125,12 @@ type EmployeeHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewEmployee(h EmployeeHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    EmployeeConcern,
-		New:     func() proto.Message { return new(Employee) },
-		KeyOf:   func(m proto.Message) string { return m.(*Employee).GetId() },
-		Mapping: EmployeeMapping(),
-		Fit:     column.Fit(new(Employee)),
+		Name:      EmployeeConcern,
+		New:       func() proto.Message { return new(Employee) },
+		KeyOf:     func(m proto.Message) string { return m.(*Employee).GetId() },
+		Mapping:   EmployeeMapping(),
+		Fit:       column.Fit(new(Employee)),
+		FitsBelow: column.FitsBelow(new(Employee)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Employee) error

@@ -171,7 +171,8 @@ func NewProfile(h ProfileHandler) rkcyimpl.Concern {
 				},
 			},
 		},
-		Fit: column.Fit(new(Profile)),
+		Fit:       column.Fit(new(Profile)),
+		FitsBelow: column.FitsBelow(new(Profile)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Profile) error

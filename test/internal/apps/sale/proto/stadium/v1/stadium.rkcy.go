@@ -331,7 +331,8 @@ func NewSection(h SectionHandler) rkcyimpl.Concern {
 			{Name: "section_by_event_id", Value: func(m proto.Message) string { return m.(*Section).GetEventId() }, Layout: "refers_to 2",
 				Inputs: rkcyimpl.ReferenceInputs("event_id")},
 		},
-		Fit: column.Fit(new(Section)),
+		Fit:       column.Fit(new(Section)),
+		FitsBelow: column.FitsBelow(new(Section)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Section) error
@@ -980,7 +981,8 @@ func NewOrder(h OrderHandler) rkcyimpl.Concern {
 		Indexes: []rkcyimpl.Index{
 			{Name: "order_active", Value: index_order_active.Value, Order: index_order_active.Order, Layout: index_order_active.Layout(), Inputs: index_order_active.Inputs},
 		},
-		Fit: column.Fit(new(Order)),
+		Fit:       column.Fit(new(Order)),
+		FitsBelow: column.FitsBelow(new(Order)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Order) error
@@ -1162,7 +1164,8 @@ func NewWaiter(h WaiterHandler) rkcyimpl.Concern {
 		Indexes: []rkcyimpl.Index{
 			{Name: "waiter_queue", Value: index_waiter_queue.Value, Order: index_waiter_queue.Order, Layout: index_waiter_queue.Layout(), Inputs: index_waiter_queue.Inputs},
 		},
-		Fit: column.Fit(new(Waiter)),
+		Fit:       column.Fit(new(Waiter)),
+		FitsBelow: column.FitsBelow(new(Waiter)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Waiter) error
@@ -1323,11 +1326,12 @@ type TicketHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewTicket(h TicketHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    TicketConcern,
-		New:     func() proto.Message { return new(Ticket) },
-		KeyOf:   func(m proto.Message) string { return m.(*Ticket).GetId() },
-		Mapping: TicketMapping(),
-		Fit:     column.Fit(new(Ticket)),
+		Name:      TicketConcern,
+		New:       func() proto.Message { return new(Ticket) },
+		KeyOf:     func(m proto.Message) string { return m.(*Ticket).GetId() },
+		Mapping:   TicketMapping(),
+		Fit:       column.Fit(new(Ticket)),
+		FitsBelow: column.FitsBelow(new(Ticket)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Ticket) error

@@ -159,11 +159,12 @@ type StafferHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewStaffer(h StafferHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    StafferConcern,
-		New:     func() proto.Message { return new(Staffer) },
-		KeyOf:   func(m proto.Message) string { return m.(*Staffer).GetId() },
-		Mapping: StafferMapping(),
-		Fit:     column.Fit(new(Staffer)),
+		Name:      StafferConcern,
+		New:       func() proto.Message { return new(Staffer) },
+		KeyOf:     func(m proto.Message) string { return m.(*Staffer).GetId() },
+		Mapping:   StafferMapping(),
+		Fit:       column.Fit(new(Staffer)),
+		FitsBelow: column.FitsBelow(new(Staffer)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Staffer) error
@@ -370,7 +371,8 @@ func NewBooking(h BookingHandler) rkcyimpl.Concern {
 		Indexes: []rkcyimpl.Index{
 			{Name: "booking_of_org", Value: index_booking_of_org.Value, Order: index_booking_of_org.Order, Layout: index_booking_of_org.Layout(), Inputs: index_booking_of_org.Inputs},
 		},
-		Fit: column.Fit(new(Booking)),
+		Fit:       column.Fit(new(Booking)),
+		FitsBelow: column.FitsBelow(new(Booking)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Booking) error
@@ -532,11 +534,12 @@ type TutorHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewTutor(h TutorHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    TutorConcern,
-		New:     func() proto.Message { return new(Tutor) },
-		KeyOf:   func(m proto.Message) string { return m.(*Tutor).GetId() },
-		Mapping: TutorMapping(),
-		Fit:     column.Fit(new(Tutor)),
+		Name:      TutorConcern,
+		New:       func() proto.Message { return new(Tutor) },
+		KeyOf:     func(m proto.Message) string { return m.(*Tutor).GetId() },
+		Mapping:   TutorMapping(),
+		Fit:       column.Fit(new(Tutor)),
+		FitsBelow: column.FitsBelow(new(Tutor)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Tutor) error
@@ -701,11 +704,12 @@ type CartHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewCart(h CartHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    CartConcern,
-		New:     func() proto.Message { return new(Cart) },
-		KeyOf:   func(m proto.Message) string { return m.(*Cart).GetId() },
-		Mapping: CartMapping(),
-		Fit:     column.Fit(new(Cart)),
+		Name:      CartConcern,
+		New:       func() proto.Message { return new(Cart) },
+		KeyOf:     func(m proto.Message) string { return m.(*Cart).GetId() },
+		Mapping:   CartMapping(),
+		Fit:       column.Fit(new(Cart)),
+		FitsBelow: column.FitsBelow(new(Cart)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Cart) error
@@ -889,7 +893,8 @@ func NewItem(h ItemHandler) rkcyimpl.Concern {
 			{Name: "item_by_booking", Value: func(m proto.Message) string { return m.(*Item).GetBooking() }, Layout: "refers_to 4",
 				Inputs: rkcyimpl.ReferenceInputs("booking")},
 		},
-		Fit: column.Fit(new(Item)),
+		Fit:       column.Fit(new(Item)),
+		FitsBelow: column.FitsBelow(new(Item)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Item) error

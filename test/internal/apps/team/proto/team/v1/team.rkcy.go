@@ -346,7 +346,8 @@ func NewMember(h MemberHandler) rkcyimpl.Concern {
 			{Name: "member_of_org", Value: index_member_of_org.Value, Order: index_member_of_org.Order, Layout: index_member_of_org.Layout(), Inputs: index_member_of_org.Inputs},
 			{Name: "member_admins", Value: index_member_admins.Value, Order: index_member_admins.Order, Layout: index_member_admins.Layout(), Inputs: index_member_admins.Inputs},
 		},
-		Fit: column.Fit(new(Member)),
+		Fit:       column.Fit(new(Member)),
+		FitsBelow: column.FitsBelow(new(Member)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Member) error
@@ -506,11 +507,12 @@ type InvitationHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewInvitation(h InvitationHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    InvitationConcern,
-		New:     func() proto.Message { return new(Invitation) },
-		KeyOf:   func(m proto.Message) string { return m.(*Invitation).GetCodeHash() },
-		Mapping: InvitationMapping(),
-		Fit:     column.Fit(new(Invitation)),
+		Name:      InvitationConcern,
+		New:       func() proto.Message { return new(Invitation) },
+		KeyOf:     func(m proto.Message) string { return m.(*Invitation).GetCodeHash() },
+		Mapping:   InvitationMapping(),
+		Fit:       column.Fit(new(Invitation)),
+		FitsBelow: column.FitsBelow(new(Invitation)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Invitation) error
@@ -763,7 +765,8 @@ func NewDoc(h DocHandler) rkcyimpl.Concern {
 		Level: func(caller txn.Caller, m proto.Message) concern.Level {
 			return h.Visibility(caller, m.(*Doc))
 		},
-		Fit: column.Fit(new(Doc)),
+		Fit:       column.Fit(new(Doc)),
+		FitsBelow: column.FitsBelow(new(Doc)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Doc) error
@@ -968,7 +971,8 @@ func NewTask(h TaskHandler) rkcyimpl.Concern {
 		Indexes: []rkcyimpl.Index{
 			{Name: "task_of_org", Value: index_task_of_org.Value, Order: index_task_of_org.Order, Layout: index_task_of_org.Layout(), Inputs: index_task_of_org.Inputs},
 		},
-		Fit: column.Fit(new(Task)),
+		Fit:       column.Fit(new(Task)),
+		FitsBelow: column.FitsBelow(new(Task)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Task) error
@@ -1125,11 +1129,12 @@ type InvoiceHandler interface {
 // It panics if a validation method has the wrong signature.
 func NewInvoice(h InvoiceHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
-		Name:    InvoiceConcern,
-		New:     func() proto.Message { return new(Invoice) },
-		KeyOf:   func(m proto.Message) string { return m.(*Invoice).GetId() },
-		Mapping: InvoiceMapping(),
-		Fit:     column.Fit(new(Invoice)),
+		Name:      InvoiceConcern,
+		New:       func() proto.Message { return new(Invoice) },
+		KeyOf:     func(m proto.Message) string { return m.(*Invoice).GetId() },
+		Mapping:   InvoiceMapping(),
+		Fit:       column.Fit(new(Invoice)),
+		FitsBelow: column.FitsBelow(new(Invoice)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Invoice) error
