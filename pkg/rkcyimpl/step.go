@@ -27,9 +27,9 @@ func NewStep[R proto.Message](
 	}
 	switch command {
 	case txn.CommandCreate:
-		return s.CompensatedBy(txn.CommandDelete)
+		s.Compensation = txn.CommandDelete
 	case txn.CommandDelete:
-		return s.CompensatedByResult(txn.CommandCreate)
+		s.Compensation, s.CompensateWithResult = txn.CommandCreate, true
 	}
 	return s
 }
@@ -40,11 +40,11 @@ var emptyPayload = &rkcyv1.Empty{}
 func EmptyPayload() proto.Message { return emptyPayload }
 
 // AsCaller returns a Tx that makes every call with the rights of the caller; see txn.TypedStep.AsCaller.
-func AsCaller(tx txn.Tx) txn.Tx { return asCaller{tx} }
+func AsCaller(tx txn.Tx) txn.Tx { return &asCaller{tx} }
 
 type asCaller struct{ txn.Tx }
 
-func (t asCaller) Call(s txn.Step) txn.RawFuture {
+func (t *asCaller) Call(s txn.Step) txn.RawFuture {
 	s.AsCaller = s.Command != indextree.CommandLookup // Lookup reveals only the result of the read that follows
 	return t.Tx.Call(s)
 }
@@ -55,12 +55,12 @@ func Trusted(tx txn.Tx) txn.Tx {
 	if own, ok := tx.(interface{ Wrapper() *struct{ txn.Tx } }); ok {
 		return (*trusted)(own.Wrapper())
 	}
-	return trusted{tx}
+	return &trusted{tx}
 }
 
 type trusted struct{ txn.Tx }
 
-func (t trusted) Call(s txn.Step) txn.RawFuture {
+func (t *trusted) Call(s txn.Step) txn.RawFuture {
 	s.Trusted = true
 	return t.Tx.Call(s)
 }

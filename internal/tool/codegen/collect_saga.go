@@ -81,9 +81,9 @@ func (c *collector) compensation(concern *concernModel, cmd *commandModel, name 
 			"set the \"external\" option on %s, or name another compensation",
 			name, cmd.method.Desc.Name())
 	case undo.method.Input.Desc.FullName() == cmd.method.Input.Desc.FullName():
-		cmd.compensation = ".CompensatedBy(" + strconv.Quote(name) + ")"
+		cmd.compensation = []string{"Compensation: " + strconv.Quote(name)}
 	case undo.method.Input.Desc.FullName() == cmd.method.Output.Desc.FullName():
-		cmd.compensation = ".CompensatedByResult(" + strconv.Quote(name) + ")"
+		cmd.compensation = []string{"Compensation: " + strconv.Quote(name), "CompensateWithResult: true"}
 	default:
 		c.errorf(d, "compensation %s takes a %s, but must take either the payload of %s (%s) or its result (%s)",
 			name, typeName(undo.method.Input), cmd.method.Desc.Name(), typeName(cmd.method.Input), typeName(cmd.method.Output))

@@ -94,7 +94,7 @@ func (c *collector) method(m *protogen.Method, concern *concernModel) {
 	options, _ := proto.GetExtension(m.Desc.Options(), rkcyv1.E_Command).(*rkcyv1.CommandOptions)
 	cmd := commandModel{method: m, options: options, readOnly: options.GetReadOnly()}
 	if options.GetNoCompensation() {
-		cmd.compensation = ".WithoutCompensation()"
+		cmd.compensation = []string{"NoCompensation: true"}
 	}
 	cmd.outside = c.outside(m, options)
 	concern.commands = append(concern.commands, cmd)

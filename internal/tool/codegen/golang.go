@@ -1,7 +1,6 @@
 package codegen
 
 import (
-	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -89,10 +88,7 @@ func writeGo(g *protogen.GeneratedFile, f *fileModel) {
 		p.step = g.QualifiedGoIdent(txnPackage.Ident("TypedStep"))
 		p.typedKey()
 		p.decimals()
-		p.provided()
-		for _, cmd := range c.commands {
-			p.command(cmd)
-		}
+		p.stepConstructors()
 		p.accessor()
 		p.indexMethods()
 		p.lookupMethods()
@@ -127,94 +123,18 @@ func (p *goPrinter) name() {
 	p.P("const ", p.typ, "Concern = ", strconv.Quote(p.concernModel.name))
 }
 
-// builtinStep returns the expression that builds the step of one of c's built-in commands, such as "Read". key is an
-// expression of type string.
-func (p *goPrinter) builtinStep(c *concernModel, command, key, payload string) string {
-	access := "Access_ACCESS_WRITE"
-	if command == "Read" {
-		access = "Access_ACCESS_READ"
-	}
-	if payload == "" {
-		payload = p.QualifiedGoIdent(implPackage.Ident("EmptyPayload")) + "()"
-	}
-	step := p.newStep(c, key, p.QualifiedGoIdent(txnPackage.Ident("Command"+command)), access, payload, c.message)
-	if c.insertOnly {
-		step += `.CompensatedBy("")` // the row cannot be deleted
-	}
-	return step
-}
-
-// commandStep is like builtinStep, for a user-defined command.
-func (p *goPrinter) commandStep(c *concernModel, cmd commandModel, key, payload string) string {
-	access := "Access_ACCESS_WRITE"
-	if cmd.readOnly || cmd.bestEffort() { // neither leaves anything to undo
-		access = "Access_ACCESS_READ"
-	}
-	step := p.newStep(c, key, strconv.Quote(string(cmd.method.Desc.Name())), access, payload, cmd.method.Output) + cmd.compensation
-	if cmd.outside != nil {
-		return p.QualifiedGoIdent(implPackage.Ident("AsExternal")) + "(" + step + ")"
-	}
-	return step
-}
-
-func (p *goPrinter) newStep(c *concernModel, key, command, access, payload string, result *protogen.Message) string {
-	name := c.message.GoIdent.GoImportPath.Ident(c.message.GoIdent.GoName + "Concern")
-	return fmt.Sprintf("%s(%s, %s, %s, %s, %s, func() *%[7]s { return new(%[7]s) })",
-		p.QualifiedGoIdent(implPackage.Ident("NewStep")), p.QualifiedGoIdent(name), key, command,
-		p.QualifiedGoIdent(rkcyPackage.Ident(access)), payload, p.QualifiedGoIdent(result.GoIdent))
-}
-
-// provided prints the step constructors for the built-in commands.
-func (p *goPrinter) provided() {
-	t, key := p.typ, "in."+getter(p.key)+"()"
-	step := func(command, parameters, key, payload string) {
-		p.P("func ", t, command, "(", parameters, ") ", p.step, "[*", t, "] {")
-		p.P("return ", p.builtinStep(p.concernModel, command, key, payload))
-		p.P("}")
-	}
-	p.doc(t+"Create returns a step that creates in. Its result is the new instance.", "")
-	step("Create", "in *"+t, key, "in")
-	if p.insertOnly {
-		return
-	}
-	update := p.QualifiedGoIdent(implPackage.Ident("UpdatePayload")) + "(in, paths...)"
-	p.doc(t+"Read returns a step that reads the "+t+" with the given "+string(p.key.Desc.Name())+".", "")
-	step("Read", "id "+p.keyType(), p.keyText("id"), "")
-	p.doc(t+"Update returns a step that copies the fields named by paths from in. At least one path is required;", "")
-	p.P("// ", "txn.AllFields selects every field. The step's result is the updated ", t, ".")
-	step("Update", "in *"+t+", paths ...string", key, update)
-	p.doc(t+"Upsert returns a step that creates in if it does not exist, and is otherwise like "+t+"Update.", "")
-	step("Upsert", "in *"+t+", paths ...string", key, update)
-	p.doc(t+"Ensure returns a step that creates in if it does not exist. Its result is the new or the existing instance.", "")
-	step("Ensure", "in *"+t, key, "in")
-	p.doc(t+"Delete returns a step that deletes the "+t+" with the given "+string(p.key.Desc.Name())+
-		". Its result is the deleted instance.", "")
-	step("Delete", "id "+p.keyType(), p.keyText("id"), "")
-}
-
-// command prints the step constructor for a user-defined command.
-func (p *goPrinter) command(cmd commandModel) {
-	m := cmd.method
-	id, in := p.local("id"), p.local("in")
-	p.doc(p.typ+m.GoName+" returns a step that runs "+m.GoName+" on the "+p.typ+" with the given "+string(p.key.Desc.Name())+".",
-		m.Comments.Leading)
-	p.P("func ", p.typ, m.GoName, "(", id, " ", p.keyType(), ", ", in, " *", m.Input.GoIdent, ") ", p.step, "[*", m.Output.GoIdent, "] {")
-	p.P("return ", p.commandStep(p.concernModel, cmd, p.keyText(id), in))
-	p.P("}")
-}
-
 // readFunc returns the source text of a function that takes a key as a string, and returns the step that reads it.
 func (p *goPrinter) readFunc() string {
 	if p.keyParts() == nil {
 		return p.typ + "Read"
 	}
-	return "func(key string) " + p.step + "[*" + p.typ + "] {\nreturn " + p.builtinStep(p.concernModel, "Read", "key", "") + "\n}"
+	return "func(key string) " + p.step + "[*" + p.typ + "] {\nreturn " + p.builtinStep(p.concernModel, "Read", "key", "").typed() + "\n}"
 }
 
 // accessor prints the type through which functions call the Concern's commands.
 func (p *goPrinter) accessor() {
 	t, calls := p.typ, p.typ+"Calls"
-	tx, id, in, c := p.QualifiedGoIdent(txnPackage.Ident("Tx")), p.local("id"), p.local("in"), p.local("c")
+	tx, c := p.QualifiedGoIdent(txnPackage.Ident("Tx")), p.local("c")
 	p.doc(calls+" calls the commands of "+t+" instances within a function.", "")
 	p.P("type ", calls, " struct{ tx ", tx, " }")
 	p.doc(p.accessorName+" returns the "+t+" instances as a function sees them.", "")
@@ -228,22 +148,15 @@ func (p *goPrinter) accessor() {
 	if p.memberships != nil {
 		p.requireRole(c)
 	}
-	method := func(name, parameters, arguments, result string, comment protogen.Comments) {
-		p.doc(name+" calls the step "+t+name+".", comment)
-		p.P("func (", c, " ", calls, ") ", name, "(", parameters, ") ", txnPackage.Ident("Future"), "[*", result, "] {")
-		p.P("return ", txnPackage.Ident("Call"), "(", c, ".tx, ", t, name, "(", arguments, "))")
-		p.P("}")
+	for _, m := range p.builtinMethods() {
+		p.callMethod(c, m, "")
+		if m.name == "Read" {
+			p.findAndEdit()
+		}
 	}
-	method("Create", "in *"+t, "in", t, "")
 	if p.insertOnly {
 		return
 	}
-	method("Read", "id "+p.keyType(), "id", t, "")
-	p.findAndEdit()
-	method("Update", "in *"+t+", paths ...string", "in, paths...", t, "")
-	method("Upsert", "in *"+t+", paths ...string", "in, paths...", t, "")
-	method("Ensure", "in *"+t, "in", t, "")
-	method("Delete", "id "+p.keyType(), "id", t, "")
 	scheduling := func(name, doc, parameters, arguments string) {
 		p.doc(name+" "+doc+"; see txn."+name+".", "")
 		p.P("func (", c, " ", calls, ") ", name, "(id ", p.keyType(), ", ", parameters, ") ", txnPackage.Ident("Future"),
@@ -256,9 +169,7 @@ func (p *goPrinter) accessor() {
 		"name string, call "+p.QualifiedGoIdent(txnPackage.Ident("AnyStep")), "name, call")
 	scheduling("CancelCall", "cancels the scheduled call with the given name", "name string", "name")
 	for _, cmd := range p.commands {
-		m := cmd.method
-		method(m.GoName, id+" "+p.keyType()+", "+in+" *"+p.QualifiedGoIdent(m.Input.GoIdent), id+", "+in,
-			p.QualifiedGoIdent(m.Output.GoIdent), m.Comments.Leading)
+		p.callMethod(c, p.commandMethod(cmd), cmd.method.Comments.Leading)
 	}
 }
 

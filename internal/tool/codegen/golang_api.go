@@ -283,9 +283,9 @@ func (p *apiPrinter) directBody(d *directModel) {
 	case rkcyv1.Crud_CREATE:
 		p.do(d.step("Create"), "(", body, ").AsCaller()")
 	case rkcyv1.Crud_READ:
-		p.do(p.builtinStep(d.concern, "Read", key, ""), ".AsCaller()")
+		p.do(p.builtinStep(d.concern, "Read", key, "").typed(), ".AsCaller()")
 	case rkcyv1.Crud_DELETE:
-		p.do(p.builtinStep(d.concern, "Delete", key, ""), ".AsCaller()")
+		p.do(p.builtinStep(d.concern, "Delete", key, "").typed(), ".AsCaller()")
 	case rkcyv1.Crud_UPDATE:
 		paths, err := p.local("paths"), p.local("err")
 		p.P(paths, ", ", err, " := ", servicePackage.Ident("UpdatePaths"), "(", body, ", ", strconv.Quote(keyName), ", ", in,
@@ -299,7 +299,7 @@ func (p *apiPrinter) directBody(d *directModel) {
 			body = p.QualifiedGoIdent(implPackage.Ident("Payload")) + "(new(" +
 				p.QualifiedGoIdent(d.command.method.Input.GoIdent) + "), " + in + ")"
 		}
-		p.do(p.commandStep(d.concern, *d.command, key, body), ".AsCaller()")
+		p.do(p.commandStep(d.concern, *d.command, key, body).typed(), ".AsCaller()")
 	}
 }
 

@@ -101,9 +101,8 @@ type commandModel struct {
 	method   *protogen.Method
 	options  *rkcyv1.CommandOptions
 	readOnly bool
-	// compensation is the source text of the txn.TypedStep method call that declares the step's
-	// saga compensation, or "".
-	compensation string
+	// compensation is the source text of the fields of a txn.Step that declare the step's saga compensation.
+	compensation []string
 	// outside is nil unless the command makes external calls.
 	outside *outsideModel
 }

@@ -45,33 +45,54 @@ func (x *Rank) Key() RankKey {
 
 // RankCreate returns a step that creates in. Its result is the new instance.
 func RankCreate(in *Rank) txn.TypedStep[*Rank] {
-	return rkcyimpl.NewStep(RankConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Rank { return new(Rank) })
+	return txn.TypedStep[*Rank]{Step: txn.Step{
+		Concern: RankConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Rank { return new(Rank) }}
 }
 
 // RankRead returns a step that reads the Rank with the given id.
 func RankRead(id RankKey) txn.TypedStep[*Rank] {
-	return rkcyimpl.NewStep(RankConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Rank { return new(Rank) })
+	return txn.TypedStep[*Rank]{Step: txn.Step{
+		Concern: RankConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Rank { return new(Rank) }}
 }
 
 // RankUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Rank.
 func RankUpdate(in *Rank, paths ...string) txn.TypedStep[*Rank] {
-	return rkcyimpl.NewStep(RankConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Rank { return new(Rank) })
+	return txn.TypedStep[*Rank]{Step: txn.Step{
+		Concern: RankConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Rank { return new(Rank) }}
 }
 
 // RankUpsert returns a step that creates in if it does not exist, and is otherwise like RankUpdate.
 func RankUpsert(in *Rank, paths ...string) txn.TypedStep[*Rank] {
-	return rkcyimpl.NewStep(RankConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Rank { return new(Rank) })
+	return txn.TypedStep[*Rank]{Step: txn.Step{
+		Concern: RankConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Rank { return new(Rank) }}
 }
 
 // RankEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func RankEnsure(in *Rank) txn.TypedStep[*Rank] {
-	return rkcyimpl.NewStep(RankConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Rank { return new(Rank) })
+	return txn.TypedStep[*Rank]{Step: txn.Step{
+		Concern: RankConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Rank { return new(Rank) }}
 }
 
 // RankDelete returns a step that deletes the Rank with the given id. Its result is the deleted instance.
 func RankDelete(id RankKey) txn.TypedStep[*Rank] {
-	return rkcyimpl.NewStep(RankConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Rank { return new(Rank) })
+	return txn.TypedStep[*Rank]{Step: txn.Step{
+		Concern: RankConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Rank { return new(Rank) }}
 }
 
 // RankCalls calls the commands of Rank instances within a function.
@@ -95,12 +116,19 @@ func (c RankCalls) RequireRole(tenant string, roles ...string) error {
 
 // Create calls the step RankCreate.
 func (c RankCalls) Create(in *Rank) txn.Future[*Rank] {
-	return txn.Call(c.tx, RankCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RankConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Rank { return new(Rank) })
 }
 
 // Read calls the step RankRead.
 func (c RankCalls) Read(id RankKey) txn.Future[*Rank] {
-	return txn.Call(c.tx, RankRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RankConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Rank { return new(Rank) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -116,22 +144,36 @@ func (c RankCalls) Edit(id RankKey, change func(*Rank) error) txn.Future[*Rank] 
 
 // Update calls the step RankUpdate.
 func (c RankCalls) Update(in *Rank, paths ...string) txn.Future[*Rank] {
-	return txn.Call(c.tx, RankUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RankConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Rank { return new(Rank) })
 }
 
 // Upsert calls the step RankUpsert.
 func (c RankCalls) Upsert(in *Rank, paths ...string) txn.Future[*Rank] {
-	return txn.Call(c.tx, RankUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RankConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Rank { return new(Rank) })
 }
 
 // Ensure calls the step RankEnsure.
 func (c RankCalls) Ensure(in *Rank) txn.Future[*Rank] {
-	return txn.Call(c.tx, RankEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RankConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Rank { return new(Rank) })
 }
 
 // Delete calls the step RankDelete.
 func (c RankCalls) Delete(id RankKey) txn.Future[*Rank] {
-	return txn.Call(c.tx, RankDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RankConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Rank { return new(Rank) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Rank; see txn.ScheduleCall.
@@ -150,7 +192,10 @@ var index_rank_of_player = column.NewIndex(new(Rank), 0)
 func (c RankCalls) OfPlayer(player string) concern.Range[RankKey, *Rank, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[RankKey, *Rank]{
 		Concern: RankConcern, Index: "rank_of_player", Read: func(key string) txn.TypedStep[*Rank] {
-			return rkcyimpl.NewStep(RankConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Rank { return new(Rank) })
+			return txn.TypedStep[*Rank]{Step: txn.Step{
+				Concern: RankConcern, Key: key, Command: txn.CommandRead,
+				Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+			}, NewResult: func() *Rank { return new(Rank) }}
 		}, KeyOf: (*Rank).GetId, Sorter: index_rank_of_player, Parse: ParseRankKey,
 	}, index_rank_of_player.ValueOf(player))
 }
@@ -162,7 +207,10 @@ var index_rank_leaders2 = column.NewIndex(new(Rank), 1)
 func (c RankCalls) Leaders(guild string) concern.Range[RankKey, *Rank, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[RankKey, *Rank]{
 		Concern: RankConcern, Index: "rank_leaders2", Read: func(key string) txn.TypedStep[*Rank] {
-			return rkcyimpl.NewStep(RankConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Rank { return new(Rank) })
+			return txn.TypedStep[*Rank]{Step: txn.Step{
+				Concern: RankConcern, Key: key, Command: txn.CommandRead,
+				Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+			}, NewResult: func() *Rank { return new(Rank) }}
 		}, KeyOf: (*Rank).GetId, Sorter: index_rank_leaders2, Parse: ParseRankKey,
 	}, index_rank_leaders2.ValueOf(guild))
 }
@@ -173,7 +221,10 @@ var index_rank_roster = column.NewIndex(new(Rank), 2)
 func (c RankCalls) Roster(guild string) concern.Range[RankKey, *Rank, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[RankKey, *Rank]{
 		Concern: RankConcern, Index: "rank_roster", Read: func(key string) txn.TypedStep[*Rank] {
-			return rkcyimpl.NewStep(RankConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Rank { return new(Rank) })
+			return txn.TypedStep[*Rank]{Step: txn.Step{
+				Concern: RankConcern, Key: key, Command: txn.CommandRead,
+				Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+			}, NewResult: func() *Rank { return new(Rank) }}
 		}, KeyOf: (*Rank).GetId, Sorter: index_rank_roster, Parse: ParseRankKey,
 	}, index_rank_roster.ValueOf(guild))
 }
@@ -253,33 +304,54 @@ const SummonsConcern = "summons"
 
 // SummonsCreate returns a step that creates in. Its result is the new instance.
 func SummonsCreate(in *Summons) txn.TypedStep[*Summons] {
-	return rkcyimpl.NewStep(SummonsConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Summons { return new(Summons) })
+	return txn.TypedStep[*Summons]{Step: txn.Step{
+		Concern: SummonsConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Summons { return new(Summons) }}
 }
 
 // SummonsRead returns a step that reads the Summons with the given id.
 func SummonsRead(id string) txn.TypedStep[*Summons] {
-	return rkcyimpl.NewStep(SummonsConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Summons { return new(Summons) })
+	return txn.TypedStep[*Summons]{Step: txn.Step{
+		Concern: SummonsConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Summons { return new(Summons) }}
 }
 
 // SummonsUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Summons.
 func SummonsUpdate(in *Summons, paths ...string) txn.TypedStep[*Summons] {
-	return rkcyimpl.NewStep(SummonsConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Summons { return new(Summons) })
+	return txn.TypedStep[*Summons]{Step: txn.Step{
+		Concern: SummonsConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Summons { return new(Summons) }}
 }
 
 // SummonsUpsert returns a step that creates in if it does not exist, and is otherwise like SummonsUpdate.
 func SummonsUpsert(in *Summons, paths ...string) txn.TypedStep[*Summons] {
-	return rkcyimpl.NewStep(SummonsConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Summons { return new(Summons) })
+	return txn.TypedStep[*Summons]{Step: txn.Step{
+		Concern: SummonsConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Summons { return new(Summons) }}
 }
 
 // SummonsEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func SummonsEnsure(in *Summons) txn.TypedStep[*Summons] {
-	return rkcyimpl.NewStep(SummonsConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Summons { return new(Summons) })
+	return txn.TypedStep[*Summons]{Step: txn.Step{
+		Concern: SummonsConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Summons { return new(Summons) }}
 }
 
 // SummonsDelete returns a step that deletes the Summons with the given id. Its result is the deleted instance.
 func SummonsDelete(id string) txn.TypedStep[*Summons] {
-	return rkcyimpl.NewStep(SummonsConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Summons { return new(Summons) })
+	return txn.TypedStep[*Summons]{Step: txn.Step{
+		Concern: SummonsConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Summons { return new(Summons) }}
 }
 
 // SummonsCalls calls the commands of Summons instances within a function.
@@ -296,12 +368,19 @@ func (c SummonsCalls) Trusted() SummonsCalls { return SummonsCalls{rkcyimpl.Trus
 
 // Create calls the step SummonsCreate.
 func (c SummonsCalls) Create(in *Summons) txn.Future[*Summons] {
-	return txn.Call(c.tx, SummonsCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SummonsConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Summons { return new(Summons) })
 }
 
 // Read calls the step SummonsRead.
 func (c SummonsCalls) Read(id string) txn.Future[*Summons] {
-	return txn.Call(c.tx, SummonsRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SummonsConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Summons { return new(Summons) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -317,22 +396,36 @@ func (c SummonsCalls) Edit(id string, change func(*Summons) error) txn.Future[*S
 
 // Update calls the step SummonsUpdate.
 func (c SummonsCalls) Update(in *Summons, paths ...string) txn.Future[*Summons] {
-	return txn.Call(c.tx, SummonsUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SummonsConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Summons { return new(Summons) })
 }
 
 // Upsert calls the step SummonsUpsert.
 func (c SummonsCalls) Upsert(in *Summons, paths ...string) txn.Future[*Summons] {
-	return txn.Call(c.tx, SummonsUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SummonsConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Summons { return new(Summons) })
 }
 
 // Ensure calls the step SummonsEnsure.
 func (c SummonsCalls) Ensure(in *Summons) txn.Future[*Summons] {
-	return txn.Call(c.tx, SummonsEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SummonsConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Summons { return new(Summons) })
 }
 
 // Delete calls the step SummonsDelete.
 func (c SummonsCalls) Delete(id string) txn.Future[*Summons] {
-	return txn.Call(c.tx, SummonsDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SummonsConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Summons { return new(Summons) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Summons; see txn.ScheduleCall.

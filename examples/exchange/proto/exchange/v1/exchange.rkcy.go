@@ -23,50 +23,81 @@ const AccountConcern = "account"
 
 // AccountCreate returns a step that creates in. Its result is the new instance.
 func AccountCreate(in *Account) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountRead returns a step that reads the Account with the given id.
 func AccountRead(id string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Account.
 func AccountUpdate(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountUpsert returns a step that creates in if it does not exist, and is otherwise like AccountUpdate.
 func AccountUpsert(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func AccountEnsure(in *Account) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountDelete returns a step that deletes the Account with the given id. Its result is the deleted instance.
 func AccountDelete(id string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountCredit returns a step that runs Credit on the Account with the given id.
 func AccountCredit(id string, in *Funds) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, "Credit", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: id, Command: "Credit",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountDebit returns a step that runs Debit on the Account with the given id.
 func AccountDebit(id string, in *Funds) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, "Debit", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) }).CompensatedBy("Credit")
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: id, Command: "Debit",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: "Credit",
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountSettle returns a step that runs Settle on the Account with the given id.
 //
 // Credits one side of a trade.
 func AccountSettle(id string, in *Settlement) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, "Settle", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: id, Command: "Settle",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountCalls calls the commands of Account instances within a function.
@@ -83,12 +114,19 @@ func (c AccountCalls) Trusted() AccountCalls { return AccountCalls{rkcyimpl.Trus
 
 // Create calls the step AccountCreate.
 func (c AccountCalls) Create(in *Account) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Account { return new(Account) })
 }
 
 // Read calls the step AccountRead.
 func (c AccountCalls) Read(id string) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Account { return new(Account) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -104,22 +142,36 @@ func (c AccountCalls) Edit(id string, change func(*Account) error) txn.Future[*A
 
 // Update calls the step AccountUpdate.
 func (c AccountCalls) Update(in *Account, paths ...string) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Account { return new(Account) })
 }
 
 // Upsert calls the step AccountUpsert.
 func (c AccountCalls) Upsert(in *Account, paths ...string) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Account { return new(Account) })
 }
 
 // Ensure calls the step AccountEnsure.
 func (c AccountCalls) Ensure(in *Account) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Account { return new(Account) })
 }
 
 // Delete calls the step AccountDelete.
 func (c AccountCalls) Delete(id string) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Account { return new(Account) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Account; see txn.ScheduleCall.
@@ -134,19 +186,29 @@ func (c AccountCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 
 // Credit calls the step AccountCredit.
 func (c AccountCalls) Credit(id string, in *Funds) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountCredit(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: id, Command: "Credit",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Account { return new(Account) })
 }
 
 // Debit calls the step AccountDebit.
 func (c AccountCalls) Debit(id string, in *Funds) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountDebit(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: id, Command: "Debit",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: "Credit",
+	}), func() *Account { return new(Account) })
 }
 
 // Settle calls the step AccountSettle.
 //
 // Credits one side of a trade.
 func (c AccountCalls) Settle(id string, in *Settlement) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountSettle(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: id, Command: "Settle",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Account { return new(Account) })
 }
 
 // AccountHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -254,40 +316,64 @@ const MarketConcern = "market"
 
 // MarketCreate returns a step that creates in. Its result is the new instance.
 func MarketCreate(in *Market) txn.TypedStep[*Market] {
-	return rkcyimpl.NewStep(MarketConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Market { return new(Market) })
+	return txn.TypedStep[*Market]{Step: txn.Step{
+		Concern: MarketConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Market { return new(Market) }}
 }
 
 // MarketRead returns a step that reads the Market with the given id.
 func MarketRead(id string) txn.TypedStep[*Market] {
-	return rkcyimpl.NewStep(MarketConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Market { return new(Market) })
+	return txn.TypedStep[*Market]{Step: txn.Step{
+		Concern: MarketConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Market { return new(Market) }}
 }
 
 // MarketUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Market.
 func MarketUpdate(in *Market, paths ...string) txn.TypedStep[*Market] {
-	return rkcyimpl.NewStep(MarketConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Market { return new(Market) })
+	return txn.TypedStep[*Market]{Step: txn.Step{
+		Concern: MarketConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Market { return new(Market) }}
 }
 
 // MarketUpsert returns a step that creates in if it does not exist, and is otherwise like MarketUpdate.
 func MarketUpsert(in *Market, paths ...string) txn.TypedStep[*Market] {
-	return rkcyimpl.NewStep(MarketConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Market { return new(Market) })
+	return txn.TypedStep[*Market]{Step: txn.Step{
+		Concern: MarketConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Market { return new(Market) }}
 }
 
 // MarketEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func MarketEnsure(in *Market) txn.TypedStep[*Market] {
-	return rkcyimpl.NewStep(MarketConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Market { return new(Market) })
+	return txn.TypedStep[*Market]{Step: txn.Step{
+		Concern: MarketConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Market { return new(Market) }}
 }
 
 // MarketDelete returns a step that deletes the Market with the given id. Its result is the deleted instance.
 func MarketDelete(id string) txn.TypedStep[*Market] {
-	return rkcyimpl.NewStep(MarketConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Market { return new(Market) })
+	return txn.TypedStep[*Market]{Step: txn.Step{
+		Concern: MarketConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Market { return new(Market) }}
 }
 
 // MarketAdmit returns a step that runs Admit on the Market with the given id.
 //
 // Increments the sequence number.
 func MarketAdmit(id string, in *emptypb.Empty) txn.TypedStep[*Market] {
-	return rkcyimpl.NewStep(MarketConcern, id, "Admit", v1.Access_ACCESS_WRITE, in, func() *Market { return new(Market) })
+	return txn.TypedStep[*Market]{Step: txn.Step{
+		Concern: MarketConcern, Key: id, Command: "Admit",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Market { return new(Market) }}
 }
 
 // MarketCalls calls the commands of Market instances within a function.
@@ -304,12 +390,19 @@ func (c MarketCalls) Trusted() MarketCalls { return MarketCalls{rkcyimpl.Trusted
 
 // Create calls the step MarketCreate.
 func (c MarketCalls) Create(in *Market) txn.Future[*Market] {
-	return txn.Call(c.tx, MarketCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MarketConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Market { return new(Market) })
 }
 
 // Read calls the step MarketRead.
 func (c MarketCalls) Read(id string) txn.Future[*Market] {
-	return txn.Call(c.tx, MarketRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MarketConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Market { return new(Market) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -325,22 +418,36 @@ func (c MarketCalls) Edit(id string, change func(*Market) error) txn.Future[*Mar
 
 // Update calls the step MarketUpdate.
 func (c MarketCalls) Update(in *Market, paths ...string) txn.Future[*Market] {
-	return txn.Call(c.tx, MarketUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MarketConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Market { return new(Market) })
 }
 
 // Upsert calls the step MarketUpsert.
 func (c MarketCalls) Upsert(in *Market, paths ...string) txn.Future[*Market] {
-	return txn.Call(c.tx, MarketUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MarketConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Market { return new(Market) })
 }
 
 // Ensure calls the step MarketEnsure.
 func (c MarketCalls) Ensure(in *Market) txn.Future[*Market] {
-	return txn.Call(c.tx, MarketEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MarketConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Market { return new(Market) })
 }
 
 // Delete calls the step MarketDelete.
 func (c MarketCalls) Delete(id string) txn.Future[*Market] {
-	return txn.Call(c.tx, MarketDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MarketConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Market { return new(Market) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Market; see txn.ScheduleCall.
@@ -357,7 +464,10 @@ func (c MarketCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 //
 // Increments the sequence number.
 func (c MarketCalls) Admit(id string, in *emptypb.Empty) txn.Future[*Market] {
-	return txn.Call(c.tx, MarketAdmit(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MarketConcern, Key: id, Command: "Admit",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Market { return new(Market) })
 }
 
 // MarketHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -444,33 +554,54 @@ const OrderConcern = "order"
 
 // OrderCreate returns a step that creates in. Its result is the new instance.
 func OrderCreate(in *Order) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderRead returns a step that reads the Order with the given id.
 func OrderRead(id string) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Order.
 func OrderUpdate(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderUpsert returns a step that creates in if it does not exist, and is otherwise like OrderUpdate.
 func OrderUpsert(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func OrderEnsure(in *Order) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderDelete returns a step that deletes the Order with the given id. Its result is the deleted instance.
 func OrderDelete(id string) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderCalls calls the commands of Order instances within a function.
@@ -487,12 +618,19 @@ func (c OrderCalls) Trusted() OrderCalls { return OrderCalls{rkcyimpl.Trusted(c.
 
 // Create calls the step OrderCreate.
 func (c OrderCalls) Create(in *Order) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Order { return new(Order) })
 }
 
 // Read calls the step OrderRead.
 func (c OrderCalls) Read(id string) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Order { return new(Order) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -508,22 +646,36 @@ func (c OrderCalls) Edit(id string, change func(*Order) error) txn.Future[*Order
 
 // Update calls the step OrderUpdate.
 func (c OrderCalls) Update(in *Order, paths ...string) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Order { return new(Order) })
 }
 
 // Upsert calls the step OrderUpsert.
 func (c OrderCalls) Upsert(in *Order, paths ...string) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Order { return new(Order) })
 }
 
 // Ensure calls the step OrderEnsure.
 func (c OrderCalls) Ensure(in *Order) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Order { return new(Order) })
 }
 
 // Delete calls the step OrderDelete.
 func (c OrderCalls) Delete(id string) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Order { return new(Order) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Order; see txn.ScheduleCall.
@@ -638,33 +790,54 @@ const TradeConcern = "trade"
 
 // TradeCreate returns a step that creates in. Its result is the new instance.
 func TradeCreate(in *Trade) txn.TypedStep[*Trade] {
-	return rkcyimpl.NewStep(TradeConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Trade { return new(Trade) })
+	return txn.TypedStep[*Trade]{Step: txn.Step{
+		Concern: TradeConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Trade { return new(Trade) }}
 }
 
 // TradeRead returns a step that reads the Trade with the given id.
 func TradeRead(id string) txn.TypedStep[*Trade] {
-	return rkcyimpl.NewStep(TradeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Trade { return new(Trade) })
+	return txn.TypedStep[*Trade]{Step: txn.Step{
+		Concern: TradeConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Trade { return new(Trade) }}
 }
 
 // TradeUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Trade.
 func TradeUpdate(in *Trade, paths ...string) txn.TypedStep[*Trade] {
-	return rkcyimpl.NewStep(TradeConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Trade { return new(Trade) })
+	return txn.TypedStep[*Trade]{Step: txn.Step{
+		Concern: TradeConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Trade { return new(Trade) }}
 }
 
 // TradeUpsert returns a step that creates in if it does not exist, and is otherwise like TradeUpdate.
 func TradeUpsert(in *Trade, paths ...string) txn.TypedStep[*Trade] {
-	return rkcyimpl.NewStep(TradeConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Trade { return new(Trade) })
+	return txn.TypedStep[*Trade]{Step: txn.Step{
+		Concern: TradeConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Trade { return new(Trade) }}
 }
 
 // TradeEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func TradeEnsure(in *Trade) txn.TypedStep[*Trade] {
-	return rkcyimpl.NewStep(TradeConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Trade { return new(Trade) })
+	return txn.TypedStep[*Trade]{Step: txn.Step{
+		Concern: TradeConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Trade { return new(Trade) }}
 }
 
 // TradeDelete returns a step that deletes the Trade with the given id. Its result is the deleted instance.
 func TradeDelete(id string) txn.TypedStep[*Trade] {
-	return rkcyimpl.NewStep(TradeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Trade { return new(Trade) })
+	return txn.TypedStep[*Trade]{Step: txn.Step{
+		Concern: TradeConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Trade { return new(Trade) }}
 }
 
 // TradeCalls calls the commands of Trade instances within a function.
@@ -681,12 +854,19 @@ func (c TradeCalls) Trusted() TradeCalls { return TradeCalls{rkcyimpl.Trusted(c.
 
 // Create calls the step TradeCreate.
 func (c TradeCalls) Create(in *Trade) txn.Future[*Trade] {
-	return txn.Call(c.tx, TradeCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TradeConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Trade { return new(Trade) })
 }
 
 // Read calls the step TradeRead.
 func (c TradeCalls) Read(id string) txn.Future[*Trade] {
-	return txn.Call(c.tx, TradeRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TradeConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Trade { return new(Trade) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -702,22 +882,36 @@ func (c TradeCalls) Edit(id string, change func(*Trade) error) txn.Future[*Trade
 
 // Update calls the step TradeUpdate.
 func (c TradeCalls) Update(in *Trade, paths ...string) txn.Future[*Trade] {
-	return txn.Call(c.tx, TradeUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TradeConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Trade { return new(Trade) })
 }
 
 // Upsert calls the step TradeUpsert.
 func (c TradeCalls) Upsert(in *Trade, paths ...string) txn.Future[*Trade] {
-	return txn.Call(c.tx, TradeUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TradeConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Trade { return new(Trade) })
 }
 
 // Ensure calls the step TradeEnsure.
 func (c TradeCalls) Ensure(in *Trade) txn.Future[*Trade] {
-	return txn.Call(c.tx, TradeEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TradeConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Trade { return new(Trade) })
 }
 
 // Delete calls the step TradeDelete.
 func (c TradeCalls) Delete(id string) txn.Future[*Trade] {
-	return txn.Call(c.tx, TradeDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TradeConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Trade { return new(Trade) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Trade; see txn.ScheduleCall.
@@ -809,40 +1003,66 @@ const WithdrawalConcern = "withdrawal"
 
 // WithdrawalCreate returns a step that creates in. Its result is the new instance.
 func WithdrawalCreate(in *Withdrawal) txn.TypedStep[*Withdrawal] {
-	return rkcyimpl.NewStep(WithdrawalConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Withdrawal { return new(Withdrawal) })
+	return txn.TypedStep[*Withdrawal]{Step: txn.Step{
+		Concern: WithdrawalConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Withdrawal { return new(Withdrawal) }}
 }
 
 // WithdrawalRead returns a step that reads the Withdrawal with the given id.
 func WithdrawalRead(id string) txn.TypedStep[*Withdrawal] {
-	return rkcyimpl.NewStep(WithdrawalConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Withdrawal { return new(Withdrawal) })
+	return txn.TypedStep[*Withdrawal]{Step: txn.Step{
+		Concern: WithdrawalConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Withdrawal { return new(Withdrawal) }}
 }
 
 // WithdrawalUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Withdrawal.
 func WithdrawalUpdate(in *Withdrawal, paths ...string) txn.TypedStep[*Withdrawal] {
-	return rkcyimpl.NewStep(WithdrawalConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Withdrawal { return new(Withdrawal) })
+	return txn.TypedStep[*Withdrawal]{Step: txn.Step{
+		Concern: WithdrawalConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Withdrawal { return new(Withdrawal) }}
 }
 
 // WithdrawalUpsert returns a step that creates in if it does not exist, and is otherwise like WithdrawalUpdate.
 func WithdrawalUpsert(in *Withdrawal, paths ...string) txn.TypedStep[*Withdrawal] {
-	return rkcyimpl.NewStep(WithdrawalConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Withdrawal { return new(Withdrawal) })
+	return txn.TypedStep[*Withdrawal]{Step: txn.Step{
+		Concern: WithdrawalConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Withdrawal { return new(Withdrawal) }}
 }
 
 // WithdrawalEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func WithdrawalEnsure(in *Withdrawal) txn.TypedStep[*Withdrawal] {
-	return rkcyimpl.NewStep(WithdrawalConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Withdrawal { return new(Withdrawal) })
+	return txn.TypedStep[*Withdrawal]{Step: txn.Step{
+		Concern: WithdrawalConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Withdrawal { return new(Withdrawal) }}
 }
 
 // WithdrawalDelete returns a step that deletes the Withdrawal with the given id. Its result is the deleted instance.
 func WithdrawalDelete(id string) txn.TypedStep[*Withdrawal] {
-	return rkcyimpl.NewStep(WithdrawalConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Withdrawal { return new(Withdrawal) })
+	return txn.TypedStep[*Withdrawal]{Step: txn.Step{
+		Concern: WithdrawalConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Withdrawal { return new(Withdrawal) }}
 }
 
 // WithdrawalPay returns a step that runs Pay on the Withdrawal with the given id.
 //
 // Tells the bank to pay, and returns the id and the reference. A payment cannot be undone.
 func WithdrawalPay(id string, in *emptypb.Empty) txn.TypedStep[*Withdrawal] {
-	return rkcyimpl.AsExternal(rkcyimpl.NewStep(WithdrawalConcern, id, "Pay", v1.Access_ACCESS_WRITE, in, func() *Withdrawal { return new(Withdrawal) }).WithoutCompensation())
+	return txn.TypedStep[*Withdrawal]{Step: txn.Step{
+		Concern: WithdrawalConcern, Key: id, Command: "Pay",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+		IsExternal:     true,
+	}, NewResult: func() *Withdrawal { return new(Withdrawal) }}
 }
 
 // WithdrawalCalls calls the commands of Withdrawal instances within a function.
@@ -859,12 +1079,19 @@ func (c WithdrawalCalls) Trusted() WithdrawalCalls { return WithdrawalCalls{rkcy
 
 // Create calls the step WithdrawalCreate.
 func (c WithdrawalCalls) Create(in *Withdrawal) txn.Future[*Withdrawal] {
-	return txn.Call(c.tx, WithdrawalCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WithdrawalConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Withdrawal { return new(Withdrawal) })
 }
 
 // Read calls the step WithdrawalRead.
 func (c WithdrawalCalls) Read(id string) txn.Future[*Withdrawal] {
-	return txn.Call(c.tx, WithdrawalRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WithdrawalConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Withdrawal { return new(Withdrawal) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -880,22 +1107,36 @@ func (c WithdrawalCalls) Edit(id string, change func(*Withdrawal) error) txn.Fut
 
 // Update calls the step WithdrawalUpdate.
 func (c WithdrawalCalls) Update(in *Withdrawal, paths ...string) txn.Future[*Withdrawal] {
-	return txn.Call(c.tx, WithdrawalUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WithdrawalConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Withdrawal { return new(Withdrawal) })
 }
 
 // Upsert calls the step WithdrawalUpsert.
 func (c WithdrawalCalls) Upsert(in *Withdrawal, paths ...string) txn.Future[*Withdrawal] {
-	return txn.Call(c.tx, WithdrawalUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WithdrawalConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Withdrawal { return new(Withdrawal) })
 }
 
 // Ensure calls the step WithdrawalEnsure.
 func (c WithdrawalCalls) Ensure(in *Withdrawal) txn.Future[*Withdrawal] {
-	return txn.Call(c.tx, WithdrawalEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WithdrawalConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Withdrawal { return new(Withdrawal) })
 }
 
 // Delete calls the step WithdrawalDelete.
 func (c WithdrawalCalls) Delete(id string) txn.Future[*Withdrawal] {
-	return txn.Call(c.tx, WithdrawalDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WithdrawalConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Withdrawal { return new(Withdrawal) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Withdrawal; see txn.ScheduleCall.
@@ -912,7 +1153,12 @@ func (c WithdrawalCalls) CancelCall(id string, name string) txn.Future[*v1.Empty
 //
 // Tells the bank to pay, and returns the id and the reference. A payment cannot be undone.
 func (c WithdrawalCalls) Pay(id string, in *emptypb.Empty) txn.Future[*Withdrawal] {
-	return txn.Call(c.tx, WithdrawalPay(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WithdrawalConcern, Key: id, Command: "Pay",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+		IsExternal:     true,
+	}), func() *Withdrawal { return new(Withdrawal) })
 }
 
 // WithdrawalHandler implements the Concern's commands. Its methods are called concurrently for different

@@ -21,43 +21,71 @@ const AccountConcern = "account"
 
 // AccountCreate returns a step that creates in. Its result is the new instance.
 func AccountCreate(in *Account) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountRead returns a step that reads the Account with the given id.
 func AccountRead(id string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Account.
 func AccountUpdate(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountUpsert returns a step that creates in if it does not exist, and is otherwise like AccountUpdate.
 func AccountUpsert(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func AccountEnsure(in *Account) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountDelete returns a step that deletes the Account with the given id. Its result is the deleted instance.
 func AccountDelete(id string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountAdd returns a step that runs Add on the Account with the given id.
 func AccountAdd(id string, in *Amount) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, "Add", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: id, Command: "Add",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountPostBalance returns a step that runs PostBalance on the Account with the given id.
 func AccountPostBalance(id string, in *Amount) txn.TypedStep[*emptypb.Empty] {
-	return rkcyimpl.AsExternal(rkcyimpl.NewStep(AccountConcern, id, "PostBalance", v1.Access_ACCESS_READ, in, func() *emptypb.Empty { return new(emptypb.Empty) }))
+	return txn.TypedStep[*emptypb.Empty]{Step: txn.Step{
+		Concern: AccountConcern, Key: id, Command: "PostBalance",
+		Access: v1.Access_ACCESS_READ, Payload: in,
+		IsExternal: true,
+	}, NewResult: func() *emptypb.Empty { return new(emptypb.Empty) }}
 }
 
 // AccountCalls calls the commands of Account instances within a function.
@@ -74,12 +102,19 @@ func (c AccountCalls) Trusted() AccountCalls { return AccountCalls{rkcyimpl.Trus
 
 // Create calls the step AccountCreate.
 func (c AccountCalls) Create(in *Account) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Account { return new(Account) })
 }
 
 // Read calls the step AccountRead.
 func (c AccountCalls) Read(id string) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Account { return new(Account) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -95,22 +130,36 @@ func (c AccountCalls) Edit(id string, change func(*Account) error) txn.Future[*A
 
 // Update calls the step AccountUpdate.
 func (c AccountCalls) Update(in *Account, paths ...string) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Account { return new(Account) })
 }
 
 // Upsert calls the step AccountUpsert.
 func (c AccountCalls) Upsert(in *Account, paths ...string) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Account { return new(Account) })
 }
 
 // Ensure calls the step AccountEnsure.
 func (c AccountCalls) Ensure(in *Account) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Account { return new(Account) })
 }
 
 // Delete calls the step AccountDelete.
 func (c AccountCalls) Delete(id string) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Account { return new(Account) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Account; see txn.ScheduleCall.
@@ -125,12 +174,19 @@ func (c AccountCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 
 // Add calls the step AccountAdd.
 func (c AccountCalls) Add(id string, in *Amount) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountAdd(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: id, Command: "Add",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Account { return new(Account) })
 }
 
 // PostBalance calls the step AccountPostBalance.
 func (c AccountCalls) PostBalance(id string, in *Amount) txn.Future[*emptypb.Empty] {
-	return txn.Call(c.tx, AccountPostBalance(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: id, Command: "PostBalance",
+		Access: v1.Access_ACCESS_READ, Payload: in,
+		IsExternal: true,
+	}), func() *emptypb.Empty { return new(emptypb.Empty) })
 }
 
 // AccountHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -229,33 +285,54 @@ const PaymentEventConcern = "payment_event"
 
 // PaymentEventCreate returns a step that creates in. Its result is the new instance.
 func PaymentEventCreate(in *PaymentEvent) txn.TypedStep[*PaymentEvent] {
-	return rkcyimpl.NewStep(PaymentEventConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *PaymentEvent { return new(PaymentEvent) })
+	return txn.TypedStep[*PaymentEvent]{Step: txn.Step{
+		Concern: PaymentEventConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *PaymentEvent { return new(PaymentEvent) }}
 }
 
 // PaymentEventRead returns a step that reads the PaymentEvent with the given id.
 func PaymentEventRead(id string) txn.TypedStep[*PaymentEvent] {
-	return rkcyimpl.NewStep(PaymentEventConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *PaymentEvent { return new(PaymentEvent) })
+	return txn.TypedStep[*PaymentEvent]{Step: txn.Step{
+		Concern: PaymentEventConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *PaymentEvent { return new(PaymentEvent) }}
 }
 
 // PaymentEventUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated PaymentEvent.
 func PaymentEventUpdate(in *PaymentEvent, paths ...string) txn.TypedStep[*PaymentEvent] {
-	return rkcyimpl.NewStep(PaymentEventConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *PaymentEvent { return new(PaymentEvent) })
+	return txn.TypedStep[*PaymentEvent]{Step: txn.Step{
+		Concern: PaymentEventConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *PaymentEvent { return new(PaymentEvent) }}
 }
 
 // PaymentEventUpsert returns a step that creates in if it does not exist, and is otherwise like PaymentEventUpdate.
 func PaymentEventUpsert(in *PaymentEvent, paths ...string) txn.TypedStep[*PaymentEvent] {
-	return rkcyimpl.NewStep(PaymentEventConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *PaymentEvent { return new(PaymentEvent) })
+	return txn.TypedStep[*PaymentEvent]{Step: txn.Step{
+		Concern: PaymentEventConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *PaymentEvent { return new(PaymentEvent) }}
 }
 
 // PaymentEventEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func PaymentEventEnsure(in *PaymentEvent) txn.TypedStep[*PaymentEvent] {
-	return rkcyimpl.NewStep(PaymentEventConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *PaymentEvent { return new(PaymentEvent) })
+	return txn.TypedStep[*PaymentEvent]{Step: txn.Step{
+		Concern: PaymentEventConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *PaymentEvent { return new(PaymentEvent) }}
 }
 
 // PaymentEventDelete returns a step that deletes the PaymentEvent with the given id. Its result is the deleted instance.
 func PaymentEventDelete(id string) txn.TypedStep[*PaymentEvent] {
-	return rkcyimpl.NewStep(PaymentEventConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *PaymentEvent { return new(PaymentEvent) })
+	return txn.TypedStep[*PaymentEvent]{Step: txn.Step{
+		Concern: PaymentEventConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *PaymentEvent { return new(PaymentEvent) }}
 }
 
 // PaymentEventCalls calls the commands of PaymentEvent instances within a function.
@@ -276,12 +353,19 @@ func (c PaymentEventCalls) Trusted() PaymentEventCalls {
 
 // Create calls the step PaymentEventCreate.
 func (c PaymentEventCalls) Create(in *PaymentEvent) txn.Future[*PaymentEvent] {
-	return txn.Call(c.tx, PaymentEventCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PaymentEventConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *PaymentEvent { return new(PaymentEvent) })
 }
 
 // Read calls the step PaymentEventRead.
 func (c PaymentEventCalls) Read(id string) txn.Future[*PaymentEvent] {
-	return txn.Call(c.tx, PaymentEventRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PaymentEventConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *PaymentEvent { return new(PaymentEvent) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -297,22 +381,36 @@ func (c PaymentEventCalls) Edit(id string, change func(*PaymentEvent) error) txn
 
 // Update calls the step PaymentEventUpdate.
 func (c PaymentEventCalls) Update(in *PaymentEvent, paths ...string) txn.Future[*PaymentEvent] {
-	return txn.Call(c.tx, PaymentEventUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PaymentEventConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *PaymentEvent { return new(PaymentEvent) })
 }
 
 // Upsert calls the step PaymentEventUpsert.
 func (c PaymentEventCalls) Upsert(in *PaymentEvent, paths ...string) txn.Future[*PaymentEvent] {
-	return txn.Call(c.tx, PaymentEventUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PaymentEventConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *PaymentEvent { return new(PaymentEvent) })
 }
 
 // Ensure calls the step PaymentEventEnsure.
 func (c PaymentEventCalls) Ensure(in *PaymentEvent) txn.Future[*PaymentEvent] {
-	return txn.Call(c.tx, PaymentEventEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PaymentEventConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *PaymentEvent { return new(PaymentEvent) })
 }
 
 // Delete calls the step PaymentEventDelete.
 func (c PaymentEventCalls) Delete(id string) txn.Future[*PaymentEvent] {
-	return txn.Call(c.tx, PaymentEventDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PaymentEventConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *PaymentEvent { return new(PaymentEvent) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given PaymentEvent; see txn.ScheduleCall.
@@ -397,33 +495,54 @@ const StatementConcern = "statement"
 
 // StatementCreate returns a step that creates in. Its result is the new instance.
 func StatementCreate(in *Statement) txn.TypedStep[*Statement] {
-	return rkcyimpl.NewStep(StatementConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Statement { return new(Statement) })
+	return txn.TypedStep[*Statement]{Step: txn.Step{
+		Concern: StatementConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Statement { return new(Statement) }}
 }
 
 // StatementRead returns a step that reads the Statement with the given id.
 func StatementRead(id string) txn.TypedStep[*Statement] {
-	return rkcyimpl.NewStep(StatementConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Statement { return new(Statement) })
+	return txn.TypedStep[*Statement]{Step: txn.Step{
+		Concern: StatementConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Statement { return new(Statement) }}
 }
 
 // StatementUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Statement.
 func StatementUpdate(in *Statement, paths ...string) txn.TypedStep[*Statement] {
-	return rkcyimpl.NewStep(StatementConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Statement { return new(Statement) })
+	return txn.TypedStep[*Statement]{Step: txn.Step{
+		Concern: StatementConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Statement { return new(Statement) }}
 }
 
 // StatementUpsert returns a step that creates in if it does not exist, and is otherwise like StatementUpdate.
 func StatementUpsert(in *Statement, paths ...string) txn.TypedStep[*Statement] {
-	return rkcyimpl.NewStep(StatementConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Statement { return new(Statement) })
+	return txn.TypedStep[*Statement]{Step: txn.Step{
+		Concern: StatementConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Statement { return new(Statement) }}
 }
 
 // StatementEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func StatementEnsure(in *Statement) txn.TypedStep[*Statement] {
-	return rkcyimpl.NewStep(StatementConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Statement { return new(Statement) })
+	return txn.TypedStep[*Statement]{Step: txn.Step{
+		Concern: StatementConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Statement { return new(Statement) }}
 }
 
 // StatementDelete returns a step that deletes the Statement with the given id. Its result is the deleted instance.
 func StatementDelete(id string) txn.TypedStep[*Statement] {
-	return rkcyimpl.NewStep(StatementConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Statement { return new(Statement) })
+	return txn.TypedStep[*Statement]{Step: txn.Step{
+		Concern: StatementConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Statement { return new(Statement) }}
 }
 
 // StatementCalls calls the commands of Statement instances within a function.
@@ -440,12 +559,19 @@ func (c StatementCalls) Trusted() StatementCalls { return StatementCalls{rkcyimp
 
 // Create calls the step StatementCreate.
 func (c StatementCalls) Create(in *Statement) txn.Future[*Statement] {
-	return txn.Call(c.tx, StatementCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StatementConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Statement { return new(Statement) })
 }
 
 // Read calls the step StatementRead.
 func (c StatementCalls) Read(id string) txn.Future[*Statement] {
-	return txn.Call(c.tx, StatementRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StatementConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Statement { return new(Statement) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -461,22 +587,36 @@ func (c StatementCalls) Edit(id string, change func(*Statement) error) txn.Futur
 
 // Update calls the step StatementUpdate.
 func (c StatementCalls) Update(in *Statement, paths ...string) txn.Future[*Statement] {
-	return txn.Call(c.tx, StatementUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StatementConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Statement { return new(Statement) })
 }
 
 // Upsert calls the step StatementUpsert.
 func (c StatementCalls) Upsert(in *Statement, paths ...string) txn.Future[*Statement] {
-	return txn.Call(c.tx, StatementUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StatementConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Statement { return new(Statement) })
 }
 
 // Ensure calls the step StatementEnsure.
 func (c StatementCalls) Ensure(in *Statement) txn.Future[*Statement] {
-	return txn.Call(c.tx, StatementEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StatementConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Statement { return new(Statement) })
 }
 
 // Delete calls the step StatementDelete.
 func (c StatementCalls) Delete(id string) txn.Future[*Statement] {
-	return txn.Call(c.tx, StatementDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StatementConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Statement { return new(Statement) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Statement; see txn.ScheduleCall.

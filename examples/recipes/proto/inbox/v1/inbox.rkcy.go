@@ -22,33 +22,54 @@ const SessionConcern = "session"
 
 // SessionCreate returns a step that creates in. Its result is the new instance.
 func SessionCreate(in *Session) txn.TypedStep[*Session] {
-	return rkcyimpl.NewStep(SessionConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Session { return new(Session) })
+	return txn.TypedStep[*Session]{Step: txn.Step{
+		Concern: SessionConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Session { return new(Session) }}
 }
 
 // SessionRead returns a step that reads the Session with the given id.
 func SessionRead(id string) txn.TypedStep[*Session] {
-	return rkcyimpl.NewStep(SessionConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Session { return new(Session) })
+	return txn.TypedStep[*Session]{Step: txn.Step{
+		Concern: SessionConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Session { return new(Session) }}
 }
 
 // SessionUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Session.
 func SessionUpdate(in *Session, paths ...string) txn.TypedStep[*Session] {
-	return rkcyimpl.NewStep(SessionConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Session { return new(Session) })
+	return txn.TypedStep[*Session]{Step: txn.Step{
+		Concern: SessionConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Session { return new(Session) }}
 }
 
 // SessionUpsert returns a step that creates in if it does not exist, and is otherwise like SessionUpdate.
 func SessionUpsert(in *Session, paths ...string) txn.TypedStep[*Session] {
-	return rkcyimpl.NewStep(SessionConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Session { return new(Session) })
+	return txn.TypedStep[*Session]{Step: txn.Step{
+		Concern: SessionConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Session { return new(Session) }}
 }
 
 // SessionEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func SessionEnsure(in *Session) txn.TypedStep[*Session] {
-	return rkcyimpl.NewStep(SessionConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Session { return new(Session) })
+	return txn.TypedStep[*Session]{Step: txn.Step{
+		Concern: SessionConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Session { return new(Session) }}
 }
 
 // SessionDelete returns a step that deletes the Session with the given id. Its result is the deleted instance.
 func SessionDelete(id string) txn.TypedStep[*Session] {
-	return rkcyimpl.NewStep(SessionConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Session { return new(Session) })
+	return txn.TypedStep[*Session]{Step: txn.Step{
+		Concern: SessionConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Session { return new(Session) }}
 }
 
 // SessionCalls calls the commands of Session instances within a function.
@@ -65,12 +86,19 @@ func (c SessionCalls) Trusted() SessionCalls { return SessionCalls{rkcyimpl.Trus
 
 // Create calls the step SessionCreate.
 func (c SessionCalls) Create(in *Session) txn.Future[*Session] {
-	return txn.Call(c.tx, SessionCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SessionConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Session { return new(Session) })
 }
 
 // Read calls the step SessionRead.
 func (c SessionCalls) Read(id string) txn.Future[*Session] {
-	return txn.Call(c.tx, SessionRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SessionConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Session { return new(Session) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -86,22 +114,36 @@ func (c SessionCalls) Edit(id string, change func(*Session) error) txn.Future[*S
 
 // Update calls the step SessionUpdate.
 func (c SessionCalls) Update(in *Session, paths ...string) txn.Future[*Session] {
-	return txn.Call(c.tx, SessionUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SessionConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Session { return new(Session) })
 }
 
 // Upsert calls the step SessionUpsert.
 func (c SessionCalls) Upsert(in *Session, paths ...string) txn.Future[*Session] {
-	return txn.Call(c.tx, SessionUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SessionConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Session { return new(Session) })
 }
 
 // Ensure calls the step SessionEnsure.
 func (c SessionCalls) Ensure(in *Session) txn.Future[*Session] {
-	return txn.Call(c.tx, SessionEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SessionConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Session { return new(Session) })
 }
 
 // Delete calls the step SessionDelete.
 func (c SessionCalls) Delete(id string) txn.Future[*Session] {
-	return txn.Call(c.tx, SessionDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SessionConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Session { return new(Session) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Session; see txn.ScheduleCall.
@@ -177,33 +219,54 @@ const InboxConcern = "inbox"
 
 // InboxCreate returns a step that creates in. Its result is the new instance.
 func InboxCreate(in *Inbox) txn.TypedStep[*Inbox] {
-	return rkcyimpl.NewStep(InboxConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Inbox { return new(Inbox) })
+	return txn.TypedStep[*Inbox]{Step: txn.Step{
+		Concern: InboxConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Inbox { return new(Inbox) }}
 }
 
 // InboxRead returns a step that reads the Inbox with the given id.
 func InboxRead(id string) txn.TypedStep[*Inbox] {
-	return rkcyimpl.NewStep(InboxConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Inbox { return new(Inbox) })
+	return txn.TypedStep[*Inbox]{Step: txn.Step{
+		Concern: InboxConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Inbox { return new(Inbox) }}
 }
 
 // InboxUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Inbox.
 func InboxUpdate(in *Inbox, paths ...string) txn.TypedStep[*Inbox] {
-	return rkcyimpl.NewStep(InboxConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Inbox { return new(Inbox) })
+	return txn.TypedStep[*Inbox]{Step: txn.Step{
+		Concern: InboxConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Inbox { return new(Inbox) }}
 }
 
 // InboxUpsert returns a step that creates in if it does not exist, and is otherwise like InboxUpdate.
 func InboxUpsert(in *Inbox, paths ...string) txn.TypedStep[*Inbox] {
-	return rkcyimpl.NewStep(InboxConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Inbox { return new(Inbox) })
+	return txn.TypedStep[*Inbox]{Step: txn.Step{
+		Concern: InboxConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Inbox { return new(Inbox) }}
 }
 
 // InboxEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func InboxEnsure(in *Inbox) txn.TypedStep[*Inbox] {
-	return rkcyimpl.NewStep(InboxConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Inbox { return new(Inbox) })
+	return txn.TypedStep[*Inbox]{Step: txn.Step{
+		Concern: InboxConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Inbox { return new(Inbox) }}
 }
 
 // InboxDelete returns a step that deletes the Inbox with the given id. Its result is the deleted instance.
 func InboxDelete(id string) txn.TypedStep[*Inbox] {
-	return rkcyimpl.NewStep(InboxConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Inbox { return new(Inbox) })
+	return txn.TypedStep[*Inbox]{Step: txn.Step{
+		Concern: InboxConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Inbox { return new(Inbox) }}
 }
 
 // InboxCalls calls the commands of Inbox instances within a function.
@@ -220,12 +283,19 @@ func (c InboxCalls) Trusted() InboxCalls { return InboxCalls{rkcyimpl.Trusted(c.
 
 // Create calls the step InboxCreate.
 func (c InboxCalls) Create(in *Inbox) txn.Future[*Inbox] {
-	return txn.Call(c.tx, InboxCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InboxConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Inbox { return new(Inbox) })
 }
 
 // Read calls the step InboxRead.
 func (c InboxCalls) Read(id string) txn.Future[*Inbox] {
-	return txn.Call(c.tx, InboxRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InboxConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Inbox { return new(Inbox) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -241,22 +311,36 @@ func (c InboxCalls) Edit(id string, change func(*Inbox) error) txn.Future[*Inbox
 
 // Update calls the step InboxUpdate.
 func (c InboxCalls) Update(in *Inbox, paths ...string) txn.Future[*Inbox] {
-	return txn.Call(c.tx, InboxUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InboxConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Inbox { return new(Inbox) })
 }
 
 // Upsert calls the step InboxUpsert.
 func (c InboxCalls) Upsert(in *Inbox, paths ...string) txn.Future[*Inbox] {
-	return txn.Call(c.tx, InboxUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InboxConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Inbox { return new(Inbox) })
 }
 
 // Ensure calls the step InboxEnsure.
 func (c InboxCalls) Ensure(in *Inbox) txn.Future[*Inbox] {
-	return txn.Call(c.tx, InboxEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InboxConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Inbox { return new(Inbox) })
 }
 
 // Delete calls the step InboxDelete.
 func (c InboxCalls) Delete(id string) txn.Future[*Inbox] {
-	return txn.Call(c.tx, InboxDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InboxConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Inbox { return new(Inbox) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Inbox; see txn.ScheduleCall.

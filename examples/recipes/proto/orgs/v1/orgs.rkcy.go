@@ -20,33 +20,54 @@ const OrgConcern = "org"
 
 // OrgCreate returns a step that creates in. Its result is the new instance.
 func OrgCreate(in *Org) txn.TypedStep[*Org] {
-	return rkcyimpl.NewStep(OrgConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Org { return new(Org) })
+	return txn.TypedStep[*Org]{Step: txn.Step{
+		Concern: OrgConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Org { return new(Org) }}
 }
 
 // OrgRead returns a step that reads the Org with the given id.
 func OrgRead(id string) txn.TypedStep[*Org] {
-	return rkcyimpl.NewStep(OrgConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Org { return new(Org) })
+	return txn.TypedStep[*Org]{Step: txn.Step{
+		Concern: OrgConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Org { return new(Org) }}
 }
 
 // OrgUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Org.
 func OrgUpdate(in *Org, paths ...string) txn.TypedStep[*Org] {
-	return rkcyimpl.NewStep(OrgConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Org { return new(Org) })
+	return txn.TypedStep[*Org]{Step: txn.Step{
+		Concern: OrgConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Org { return new(Org) }}
 }
 
 // OrgUpsert returns a step that creates in if it does not exist, and is otherwise like OrgUpdate.
 func OrgUpsert(in *Org, paths ...string) txn.TypedStep[*Org] {
-	return rkcyimpl.NewStep(OrgConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Org { return new(Org) })
+	return txn.TypedStep[*Org]{Step: txn.Step{
+		Concern: OrgConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Org { return new(Org) }}
 }
 
 // OrgEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func OrgEnsure(in *Org) txn.TypedStep[*Org] {
-	return rkcyimpl.NewStep(OrgConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Org { return new(Org) })
+	return txn.TypedStep[*Org]{Step: txn.Step{
+		Concern: OrgConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Org { return new(Org) }}
 }
 
 // OrgDelete returns a step that deletes the Org with the given id. Its result is the deleted instance.
 func OrgDelete(id string) txn.TypedStep[*Org] {
-	return rkcyimpl.NewStep(OrgConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Org { return new(Org) })
+	return txn.TypedStep[*Org]{Step: txn.Step{
+		Concern: OrgConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Org { return new(Org) }}
 }
 
 // OrgCalls calls the commands of Org instances within a function.
@@ -63,12 +84,19 @@ func (c OrgCalls) Trusted() OrgCalls { return OrgCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step OrgCreate.
 func (c OrgCalls) Create(in *Org) txn.Future[*Org] {
-	return txn.Call(c.tx, OrgCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrgConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Org { return new(Org) })
 }
 
 // Read calls the step OrgRead.
 func (c OrgCalls) Read(id string) txn.Future[*Org] {
-	return txn.Call(c.tx, OrgRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrgConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Org { return new(Org) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -84,22 +112,36 @@ func (c OrgCalls) Edit(id string, change func(*Org) error) txn.Future[*Org] {
 
 // Update calls the step OrgUpdate.
 func (c OrgCalls) Update(in *Org, paths ...string) txn.Future[*Org] {
-	return txn.Call(c.tx, OrgUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrgConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Org { return new(Org) })
 }
 
 // Upsert calls the step OrgUpsert.
 func (c OrgCalls) Upsert(in *Org, paths ...string) txn.Future[*Org] {
-	return txn.Call(c.tx, OrgUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrgConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Org { return new(Org) })
 }
 
 // Ensure calls the step OrgEnsure.
 func (c OrgCalls) Ensure(in *Org) txn.Future[*Org] {
-	return txn.Call(c.tx, OrgEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrgConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Org { return new(Org) })
 }
 
 // Delete calls the step OrgDelete.
 func (c OrgCalls) Delete(id string) txn.Future[*Org] {
-	return txn.Call(c.tx, OrgDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrgConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Org { return new(Org) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Org; see txn.ScheduleCall.
@@ -203,33 +245,54 @@ func (x *Member) Key() MemberKey {
 
 // MemberCreate returns a step that creates in. Its result is the new instance.
 func MemberCreate(in *Member) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberRead returns a step that reads the Member with the given id.
 func MemberRead(id MemberKey) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Member.
 func MemberUpdate(in *Member, paths ...string) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberUpsert returns a step that creates in if it does not exist, and is otherwise like MemberUpdate.
 func MemberUpsert(in *Member, paths ...string) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func MemberEnsure(in *Member) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberDelete returns a step that deletes the Member with the given id. Its result is the deleted instance.
 func MemberDelete(id MemberKey) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberCalls calls the commands of Member instances within a function.
@@ -253,12 +316,19 @@ func (c MemberCalls) RequireRole(tenant string, roles ...Role) error {
 
 // Create calls the step MemberCreate.
 func (c MemberCalls) Create(in *Member) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Member { return new(Member) })
 }
 
 // Read calls the step MemberRead.
 func (c MemberCalls) Read(id MemberKey) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Member { return new(Member) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -274,22 +344,36 @@ func (c MemberCalls) Edit(id MemberKey, change func(*Member) error) txn.Future[*
 
 // Update calls the step MemberUpdate.
 func (c MemberCalls) Update(in *Member, paths ...string) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Member { return new(Member) })
 }
 
 // Upsert calls the step MemberUpsert.
 func (c MemberCalls) Upsert(in *Member, paths ...string) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Member { return new(Member) })
 }
 
 // Ensure calls the step MemberEnsure.
 func (c MemberCalls) Ensure(in *Member) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Member { return new(Member) })
 }
 
 // Delete calls the step MemberDelete.
 func (c MemberCalls) Delete(id MemberKey) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Member { return new(Member) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Member; see txn.ScheduleCall.
@@ -308,7 +392,10 @@ var index_member_of_org = column.NewIndex(new(Member), 0)
 func (c MemberCalls) OfOrg(org string) concern.Range[MemberKey, *Member, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[MemberKey, *Member]{
 		Concern: MemberConcern, Index: "member_of_org", Read: func(key string) txn.TypedStep[*Member] {
-			return rkcyimpl.NewStep(MemberConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
+			return txn.TypedStep[*Member]{Step: txn.Step{
+				Concern: MemberConcern, Key: key, Command: txn.CommandRead,
+				Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+			}, NewResult: func() *Member { return new(Member) }}
 		}, KeyOf: (*Member).GetId, Sorter: index_member_of_org, Parse: ParseMemberKey,
 	}, index_member_of_org.ValueOf(org))
 }
@@ -320,7 +407,10 @@ var index_member_admins = column.NewIndex(new(Member), 1)
 func (c MemberCalls) Admins(org string) concern.Range[MemberKey, *Member, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[MemberKey, *Member]{
 		Concern: MemberConcern, Index: "member_admins", Read: func(key string) txn.TypedStep[*Member] {
-			return rkcyimpl.NewStep(MemberConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
+			return txn.TypedStep[*Member]{Step: txn.Step{
+				Concern: MemberConcern, Key: key, Command: txn.CommandRead,
+				Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+			}, NewResult: func() *Member { return new(Member) }}
 		}, KeyOf: (*Member).GetId, Sorter: index_member_admins, Parse: ParseMemberKey,
 	}, index_member_admins.ValueOf(org))
 }
@@ -402,33 +492,54 @@ const InvitationConcern = "invitation"
 
 // InvitationCreate returns a step that creates in. Its result is the new instance.
 func InvitationCreate(in *Invitation) txn.TypedStep[*Invitation] {
-	return rkcyimpl.NewStep(InvitationConcern, in.GetCodeHash(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Invitation { return new(Invitation) })
+	return txn.TypedStep[*Invitation]{Step: txn.Step{
+		Concern: InvitationConcern, Key: in.GetCodeHash(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Invitation { return new(Invitation) }}
 }
 
 // InvitationRead returns a step that reads the Invitation with the given code_hash.
 func InvitationRead(id string) txn.TypedStep[*Invitation] {
-	return rkcyimpl.NewStep(InvitationConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Invitation { return new(Invitation) })
+	return txn.TypedStep[*Invitation]{Step: txn.Step{
+		Concern: InvitationConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Invitation { return new(Invitation) }}
 }
 
 // InvitationUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Invitation.
 func InvitationUpdate(in *Invitation, paths ...string) txn.TypedStep[*Invitation] {
-	return rkcyimpl.NewStep(InvitationConcern, in.GetCodeHash(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invitation { return new(Invitation) })
+	return txn.TypedStep[*Invitation]{Step: txn.Step{
+		Concern: InvitationConcern, Key: in.GetCodeHash(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Invitation { return new(Invitation) }}
 }
 
 // InvitationUpsert returns a step that creates in if it does not exist, and is otherwise like InvitationUpdate.
 func InvitationUpsert(in *Invitation, paths ...string) txn.TypedStep[*Invitation] {
-	return rkcyimpl.NewStep(InvitationConcern, in.GetCodeHash(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invitation { return new(Invitation) })
+	return txn.TypedStep[*Invitation]{Step: txn.Step{
+		Concern: InvitationConcern, Key: in.GetCodeHash(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Invitation { return new(Invitation) }}
 }
 
 // InvitationEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func InvitationEnsure(in *Invitation) txn.TypedStep[*Invitation] {
-	return rkcyimpl.NewStep(InvitationConcern, in.GetCodeHash(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Invitation { return new(Invitation) })
+	return txn.TypedStep[*Invitation]{Step: txn.Step{
+		Concern: InvitationConcern, Key: in.GetCodeHash(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Invitation { return new(Invitation) }}
 }
 
 // InvitationDelete returns a step that deletes the Invitation with the given code_hash. Its result is the deleted instance.
 func InvitationDelete(id string) txn.TypedStep[*Invitation] {
-	return rkcyimpl.NewStep(InvitationConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Invitation { return new(Invitation) })
+	return txn.TypedStep[*Invitation]{Step: txn.Step{
+		Concern: InvitationConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Invitation { return new(Invitation) }}
 }
 
 // InvitationCalls calls the commands of Invitation instances within a function.
@@ -445,12 +556,19 @@ func (c InvitationCalls) Trusted() InvitationCalls { return InvitationCalls{rkcy
 
 // Create calls the step InvitationCreate.
 func (c InvitationCalls) Create(in *Invitation) txn.Future[*Invitation] {
-	return txn.Call(c.tx, InvitationCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvitationConcern, Key: in.GetCodeHash(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Invitation { return new(Invitation) })
 }
 
 // Read calls the step InvitationRead.
 func (c InvitationCalls) Read(id string) txn.Future[*Invitation] {
-	return txn.Call(c.tx, InvitationRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvitationConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Invitation { return new(Invitation) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -466,22 +584,36 @@ func (c InvitationCalls) Edit(id string, change func(*Invitation) error) txn.Fut
 
 // Update calls the step InvitationUpdate.
 func (c InvitationCalls) Update(in *Invitation, paths ...string) txn.Future[*Invitation] {
-	return txn.Call(c.tx, InvitationUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvitationConcern, Key: in.GetCodeHash(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Invitation { return new(Invitation) })
 }
 
 // Upsert calls the step InvitationUpsert.
 func (c InvitationCalls) Upsert(in *Invitation, paths ...string) txn.Future[*Invitation] {
-	return txn.Call(c.tx, InvitationUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvitationConcern, Key: in.GetCodeHash(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Invitation { return new(Invitation) })
 }
 
 // Ensure calls the step InvitationEnsure.
 func (c InvitationCalls) Ensure(in *Invitation) txn.Future[*Invitation] {
-	return txn.Call(c.tx, InvitationEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvitationConcern, Key: in.GetCodeHash(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Invitation { return new(Invitation) })
 }
 
 // Delete calls the step InvitationDelete.
 func (c InvitationCalls) Delete(id string) txn.Future[*Invitation] {
-	return txn.Call(c.tx, InvitationDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvitationConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Invitation { return new(Invitation) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Invitation; see txn.ScheduleCall.

@@ -183,7 +183,12 @@ func (*rpgServiceEdge) stepDeletePlayer(in *DeletePlayerRequest) (none txn.Typed
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(PlayerConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Player { return new(Player) }).AsCaller(), nil
+	return txn.TypedStep[*Player]{Step: txn.Step{
+		Concern: PlayerConcern, Key: in.GetId(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Player { return new(Player) }}.AsCaller(), nil
 }
 
 func (s *rpgServiceEdge) CreateCharacter(ctx context.Context, in *CreateCharacterRequest) (*Character, error) {
@@ -202,7 +207,10 @@ func (*rpgServiceEdge) stepReadCharacter(in *ReadCharacterRequest) (none txn.Typ
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(CharacterConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Character { return new(Character) }).AsCaller(), nil
+	return txn.TypedStep[*Character]{Step: txn.Step{
+		Concern: CharacterConcern, Key: in.GetId(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Character { return new(Character) }}.AsCaller(), nil
 }
 
 func (s *rpgServiceEdge) UpdateCharacter(ctx context.Context, in *UpdateCharacterRequest) (*Character, error) {
@@ -221,7 +229,12 @@ func (*rpgServiceEdge) stepDeleteCharacter(in *DeleteCharacterRequest) (none txn
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(CharacterConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Character { return new(Character) }).AsCaller(), nil
+	return txn.TypedStep[*Character]{Step: txn.Step{
+		Concern: CharacterConcern, Key: in.GetId(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Character { return new(Character) }}.AsCaller(), nil
 }
 
 func (s *rpgServiceEdge) FundCharacter(ctx context.Context, in *FundCharacterRequest) (*Character, error) {
@@ -232,7 +245,11 @@ func (*rpgServiceEdge) stepFundCharacter(in *FundCharacterRequest) (none txn.Typ
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(CharacterConcern, in.GetId(), "Fund", v1.Access_ACCESS_WRITE, rkcyimpl.Payload(new(Funds), in), func() *Character { return new(Character) }).CompensatedBy("DebitFunds").AsCaller(), nil
+	return txn.TypedStep[*Character]{Step: txn.Step{
+		Concern: CharacterConcern, Key: in.GetId(), Command: "Fund",
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.Payload(new(Funds), in),
+		Compensation: "DebitFunds",
+	}, NewResult: func() *Character { return new(Character) }}.AsCaller(), nil
 }
 
 func (s *rpgServiceEdge) Trade(ctx context.Context, in *TradeRequest) (*TradeResponse, error) {
@@ -283,7 +300,12 @@ func (*rpgServiceEdge) stepCancelOffer(in *CancelOfferRequest) (none txn.TypedSt
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(OfferConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Offer { return new(Offer) }).AsCaller(), nil
+	return txn.TypedStep[*Offer]{Step: txn.Step{
+		Concern: OfferConcern, Key: in.GetId(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Offer { return new(Offer) }}.AsCaller(), nil
 }
 
 // RkcyMethods implements rkcyimpl.Service.

@@ -19,47 +19,74 @@ const ProductConcern = "product"
 
 // ProductCreate returns a step that creates in. Its result is the new instance.
 func ProductCreate(in *Product) txn.TypedStep[*Product] {
-	return rkcyimpl.NewStep(ProductConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Product { return new(Product) })
+	return txn.TypedStep[*Product]{Step: txn.Step{
+		Concern: ProductConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Product { return new(Product) }}
 }
 
 // ProductRead returns a step that reads the Product with the given id.
 func ProductRead(id string) txn.TypedStep[*Product] {
-	return rkcyimpl.NewStep(ProductConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Product { return new(Product) })
+	return txn.TypedStep[*Product]{Step: txn.Step{
+		Concern: ProductConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Product { return new(Product) }}
 }
 
 // ProductUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Product.
 func ProductUpdate(in *Product, paths ...string) txn.TypedStep[*Product] {
-	return rkcyimpl.NewStep(ProductConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Product { return new(Product) })
+	return txn.TypedStep[*Product]{Step: txn.Step{
+		Concern: ProductConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Product { return new(Product) }}
 }
 
 // ProductUpsert returns a step that creates in if it does not exist, and is otherwise like ProductUpdate.
 func ProductUpsert(in *Product, paths ...string) txn.TypedStep[*Product] {
-	return rkcyimpl.NewStep(ProductConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Product { return new(Product) })
+	return txn.TypedStep[*Product]{Step: txn.Step{
+		Concern: ProductConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Product { return new(Product) }}
 }
 
 // ProductEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ProductEnsure(in *Product) txn.TypedStep[*Product] {
-	return rkcyimpl.NewStep(ProductConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Product { return new(Product) })
+	return txn.TypedStep[*Product]{Step: txn.Step{
+		Concern: ProductConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Product { return new(Product) }}
 }
 
 // ProductDelete returns a step that deletes the Product with the given id. Its result is the deleted instance.
 func ProductDelete(id string) txn.TypedStep[*Product] {
-	return rkcyimpl.NewStep(ProductConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Product { return new(Product) })
+	return txn.TypedStep[*Product]{Step: txn.Step{
+		Concern: ProductConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Product { return new(Product) }}
 }
 
 // ProductReserve returns a step that runs Reserve on the Product with the given id.
 //
 // Removes an ordered item from stock. Fails if the price has changed.
 func ProductReserve(id string, in *Item) txn.TypedStep[*Product] {
-	return rkcyimpl.NewStep(ProductConcern, id, "Reserve", v1.Access_ACCESS_WRITE, in, func() *Product { return new(Product) })
+	return txn.TypedStep[*Product]{Step: txn.Step{
+		Concern: ProductConcern, Key: id, Command: "Reserve",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Product { return new(Product) }}
 }
 
 // ProductRestock returns a step that runs Restock on the Product with the given id.
 //
 // Adds units to stock, after a delivery or a failed order.
 func ProductRestock(id string, in *Item) txn.TypedStep[*Product] {
-	return rkcyimpl.NewStep(ProductConcern, id, "Restock", v1.Access_ACCESS_WRITE, in, func() *Product { return new(Product) })
+	return txn.TypedStep[*Product]{Step: txn.Step{
+		Concern: ProductConcern, Key: id, Command: "Restock",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Product { return new(Product) }}
 }
 
 // ProductCalls calls the commands of Product instances within a function.
@@ -76,12 +103,19 @@ func (c ProductCalls) Trusted() ProductCalls { return ProductCalls{rkcyimpl.Trus
 
 // Create calls the step ProductCreate.
 func (c ProductCalls) Create(in *Product) txn.Future[*Product] {
-	return txn.Call(c.tx, ProductCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProductConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Product { return new(Product) })
 }
 
 // Read calls the step ProductRead.
 func (c ProductCalls) Read(id string) txn.Future[*Product] {
-	return txn.Call(c.tx, ProductRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProductConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Product { return new(Product) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -97,22 +131,36 @@ func (c ProductCalls) Edit(id string, change func(*Product) error) txn.Future[*P
 
 // Update calls the step ProductUpdate.
 func (c ProductCalls) Update(in *Product, paths ...string) txn.Future[*Product] {
-	return txn.Call(c.tx, ProductUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProductConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Product { return new(Product) })
 }
 
 // Upsert calls the step ProductUpsert.
 func (c ProductCalls) Upsert(in *Product, paths ...string) txn.Future[*Product] {
-	return txn.Call(c.tx, ProductUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProductConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Product { return new(Product) })
 }
 
 // Ensure calls the step ProductEnsure.
 func (c ProductCalls) Ensure(in *Product) txn.Future[*Product] {
-	return txn.Call(c.tx, ProductEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProductConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Product { return new(Product) })
 }
 
 // Delete calls the step ProductDelete.
 func (c ProductCalls) Delete(id string) txn.Future[*Product] {
-	return txn.Call(c.tx, ProductDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProductConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Product { return new(Product) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Product; see txn.ScheduleCall.
@@ -129,14 +177,20 @@ func (c ProductCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 //
 // Removes an ordered item from stock. Fails if the price has changed.
 func (c ProductCalls) Reserve(id string, in *Item) txn.Future[*Product] {
-	return txn.Call(c.tx, ProductReserve(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProductConcern, Key: id, Command: "Reserve",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Product { return new(Product) })
 }
 
 // Restock calls the step ProductRestock.
 //
 // Adds units to stock, after a delivery or a failed order.
 func (c ProductCalls) Restock(id string, in *Item) txn.Future[*Product] {
-	return txn.Call(c.tx, ProductRestock(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProductConcern, Key: id, Command: "Restock",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Product { return new(Product) })
 }
 
 // ProductHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -239,40 +293,64 @@ const CartConcern = "cart"
 
 // CartCreate returns a step that creates in. Its result is the new instance.
 func CartCreate(in *Cart) txn.TypedStep[*Cart] {
-	return rkcyimpl.NewStep(CartConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Cart { return new(Cart) })
+	return txn.TypedStep[*Cart]{Step: txn.Step{
+		Concern: CartConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Cart { return new(Cart) }}
 }
 
 // CartRead returns a step that reads the Cart with the given id.
 func CartRead(id string) txn.TypedStep[*Cart] {
-	return rkcyimpl.NewStep(CartConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Cart { return new(Cart) })
+	return txn.TypedStep[*Cart]{Step: txn.Step{
+		Concern: CartConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Cart { return new(Cart) }}
 }
 
 // CartUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Cart.
 func CartUpdate(in *Cart, paths ...string) txn.TypedStep[*Cart] {
-	return rkcyimpl.NewStep(CartConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Cart { return new(Cart) })
+	return txn.TypedStep[*Cart]{Step: txn.Step{
+		Concern: CartConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Cart { return new(Cart) }}
 }
 
 // CartUpsert returns a step that creates in if it does not exist, and is otherwise like CartUpdate.
 func CartUpsert(in *Cart, paths ...string) txn.TypedStep[*Cart] {
-	return rkcyimpl.NewStep(CartConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Cart { return new(Cart) })
+	return txn.TypedStep[*Cart]{Step: txn.Step{
+		Concern: CartConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Cart { return new(Cart) }}
 }
 
 // CartEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func CartEnsure(in *Cart) txn.TypedStep[*Cart] {
-	return rkcyimpl.NewStep(CartConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Cart { return new(Cart) })
+	return txn.TypedStep[*Cart]{Step: txn.Step{
+		Concern: CartConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Cart { return new(Cart) }}
 }
 
 // CartDelete returns a step that deletes the Cart with the given id. Its result is the deleted instance.
 func CartDelete(id string) txn.TypedStep[*Cart] {
-	return rkcyimpl.NewStep(CartConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Cart { return new(Cart) })
+	return txn.TypedStep[*Cart]{Step: txn.Step{
+		Concern: CartConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Cart { return new(Cart) }}
 }
 
 // CartPut returns a step that runs Put on the Cart with the given id.
 //
 // Sets the quantity of a product in the cart. Zero removes the product.
 func CartPut(id string, in *Item) txn.TypedStep[*Cart] {
-	return rkcyimpl.NewStep(CartConcern, id, "Put", v1.Access_ACCESS_WRITE, in, func() *Cart { return new(Cart) })
+	return txn.TypedStep[*Cart]{Step: txn.Step{
+		Concern: CartConcern, Key: id, Command: "Put",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Cart { return new(Cart) }}
 }
 
 // CartCalls calls the commands of Cart instances within a function.
@@ -289,12 +367,19 @@ func (c CartCalls) Trusted() CartCalls { return CartCalls{rkcyimpl.Trusted(c.tx)
 
 // Create calls the step CartCreate.
 func (c CartCalls) Create(in *Cart) txn.Future[*Cart] {
-	return txn.Call(c.tx, CartCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CartConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Cart { return new(Cart) })
 }
 
 // Read calls the step CartRead.
 func (c CartCalls) Read(id string) txn.Future[*Cart] {
-	return txn.Call(c.tx, CartRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CartConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Cart { return new(Cart) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -310,22 +395,36 @@ func (c CartCalls) Edit(id string, change func(*Cart) error) txn.Future[*Cart] {
 
 // Update calls the step CartUpdate.
 func (c CartCalls) Update(in *Cart, paths ...string) txn.Future[*Cart] {
-	return txn.Call(c.tx, CartUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CartConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Cart { return new(Cart) })
 }
 
 // Upsert calls the step CartUpsert.
 func (c CartCalls) Upsert(in *Cart, paths ...string) txn.Future[*Cart] {
-	return txn.Call(c.tx, CartUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CartConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Cart { return new(Cart) })
 }
 
 // Ensure calls the step CartEnsure.
 func (c CartCalls) Ensure(in *Cart) txn.Future[*Cart] {
-	return txn.Call(c.tx, CartEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CartConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Cart { return new(Cart) })
 }
 
 // Delete calls the step CartDelete.
 func (c CartCalls) Delete(id string) txn.Future[*Cart] {
-	return txn.Call(c.tx, CartDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CartConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Cart { return new(Cart) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Cart; see txn.ScheduleCall.
@@ -342,7 +441,10 @@ func (c CartCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 //
 // Sets the quantity of a product in the cart. Zero removes the product.
 func (c CartCalls) Put(id string, in *Item) txn.Future[*Cart] {
-	return txn.Call(c.tx, CartPut(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CartConcern, Key: id, Command: "Put",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Cart { return new(Cart) })
 }
 
 // CartHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -434,33 +536,54 @@ const OrderConcern = "order"
 
 // OrderCreate returns a step that creates in. Its result is the new instance.
 func OrderCreate(in *Order) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderRead returns a step that reads the Order with the given id.
 func OrderRead(id string) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Order.
 func OrderUpdate(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderUpsert returns a step that creates in if it does not exist, and is otherwise like OrderUpdate.
 func OrderUpsert(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func OrderEnsure(in *Order) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderDelete returns a step that deletes the Order with the given id. Its result is the deleted instance.
 func OrderDelete(id string) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderPay returns a step that runs Pay on the Order with the given id.
@@ -468,28 +591,45 @@ func OrderDelete(id string) txn.TypedStep[*Order] {
 // Charges the order total. The call is retried for up to ten minutes, until the provider
 // responds.
 func OrderPay(id string, in *Card) txn.TypedStep[*Payment] {
-	return rkcyimpl.AsExternal(rkcyimpl.NewStep(OrderConcern, id, "Pay", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).CompensatedBy("Refund"))
+	return txn.TypedStep[*Payment]{Step: txn.Step{
+		Concern: OrderConcern, Key: id, Command: "Pay",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: "Refund",
+		IsExternal:   true,
+	}, NewResult: func() *Payment { return new(Payment) }}
 }
 
 // OrderRefund returns a step that runs Refund on the Order with the given id.
 //
 // Refunds the order's payment, if there was one, or cancels it if it is pending.
 func OrderRefund(id string, in *Card) txn.TypedStep[*Payment] {
-	return rkcyimpl.AsExternal(rkcyimpl.NewStep(OrderConcern, id, "Refund", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).WithoutCompensation())
+	return txn.TypedStep[*Payment]{Step: txn.Step{
+		Concern: OrderConcern, Key: id, Command: "Refund",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+		IsExternal:     true,
+	}, NewResult: func() *Payment { return new(Payment) }}
 }
 
 // OrderRecordPayment returns a step that runs RecordPayment on the Order with the given id.
 //
 // Records the provider's decision on a pending payment. Only the first decision counts.
 func OrderRecordPayment(id string, in *Payment) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id, "RecordPayment", v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: id, Command: "RecordPayment",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderConfirm returns a step that runs Confirm on the Order with the given id.
 //
 // Marks the order as paid.
 func OrderConfirm(id string, in *Payment) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id, "Confirm", v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) }).WithoutCompensation()
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: id, Command: "Confirm",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderCalls calls the commands of Order instances within a function.
@@ -506,12 +646,19 @@ func (c OrderCalls) Trusted() OrderCalls { return OrderCalls{rkcyimpl.Trusted(c.
 
 // Create calls the step OrderCreate.
 func (c OrderCalls) Create(in *Order) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Order { return new(Order) })
 }
 
 // Read calls the step OrderRead.
 func (c OrderCalls) Read(id string) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Order { return new(Order) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -527,22 +674,36 @@ func (c OrderCalls) Edit(id string, change func(*Order) error) txn.Future[*Order
 
 // Update calls the step OrderUpdate.
 func (c OrderCalls) Update(in *Order, paths ...string) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Order { return new(Order) })
 }
 
 // Upsert calls the step OrderUpsert.
 func (c OrderCalls) Upsert(in *Order, paths ...string) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Order { return new(Order) })
 }
 
 // Ensure calls the step OrderEnsure.
 func (c OrderCalls) Ensure(in *Order) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Order { return new(Order) })
 }
 
 // Delete calls the step OrderDelete.
 func (c OrderCalls) Delete(id string) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Order { return new(Order) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Order; see txn.ScheduleCall.
@@ -560,28 +721,45 @@ func (c OrderCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 // Charges the order total. The call is retried for up to ten minutes, until the provider
 // responds.
 func (c OrderCalls) Pay(id string, in *Card) txn.Future[*Payment] {
-	return txn.Call(c.tx, OrderPay(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: id, Command: "Pay",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: "Refund",
+		IsExternal:   true,
+	}), func() *Payment { return new(Payment) })
 }
 
 // Refund calls the step OrderRefund.
 //
 // Refunds the order's payment, if there was one, or cancels it if it is pending.
 func (c OrderCalls) Refund(id string, in *Card) txn.Future[*Payment] {
-	return txn.Call(c.tx, OrderRefund(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: id, Command: "Refund",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+		IsExternal:     true,
+	}), func() *Payment { return new(Payment) })
 }
 
 // RecordPayment calls the step OrderRecordPayment.
 //
 // Records the provider's decision on a pending payment. Only the first decision counts.
 func (c OrderCalls) RecordPayment(id string, in *Payment) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderRecordPayment(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: id, Command: "RecordPayment",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Order { return new(Order) })
 }
 
 // Confirm calls the step OrderConfirm.
 //
 // Marks the order as paid.
 func (c OrderCalls) Confirm(id string, in *Payment) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderConfirm(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: id, Command: "Confirm",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+	}), func() *Order { return new(Order) })
 }
 
 // OrderHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -720,33 +898,54 @@ const ReportConcern = "report"
 
 // ReportCreate returns a step that creates in. Its result is the new instance.
 func ReportCreate(in *Report) txn.TypedStep[*Report] {
-	return rkcyimpl.NewStep(ReportConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Report { return new(Report) })
+	return txn.TypedStep[*Report]{Step: txn.Step{
+		Concern: ReportConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Report { return new(Report) }}
 }
 
 // ReportRead returns a step that reads the Report with the given id.
 func ReportRead(id string) txn.TypedStep[*Report] {
-	return rkcyimpl.NewStep(ReportConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Report { return new(Report) })
+	return txn.TypedStep[*Report]{Step: txn.Step{
+		Concern: ReportConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Report { return new(Report) }}
 }
 
 // ReportUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Report.
 func ReportUpdate(in *Report, paths ...string) txn.TypedStep[*Report] {
-	return rkcyimpl.NewStep(ReportConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Report { return new(Report) })
+	return txn.TypedStep[*Report]{Step: txn.Step{
+		Concern: ReportConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Report { return new(Report) }}
 }
 
 // ReportUpsert returns a step that creates in if it does not exist, and is otherwise like ReportUpdate.
 func ReportUpsert(in *Report, paths ...string) txn.TypedStep[*Report] {
-	return rkcyimpl.NewStep(ReportConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Report { return new(Report) })
+	return txn.TypedStep[*Report]{Step: txn.Step{
+		Concern: ReportConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Report { return new(Report) }}
 }
 
 // ReportEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ReportEnsure(in *Report) txn.TypedStep[*Report] {
-	return rkcyimpl.NewStep(ReportConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Report { return new(Report) })
+	return txn.TypedStep[*Report]{Step: txn.Step{
+		Concern: ReportConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Report { return new(Report) }}
 }
 
 // ReportDelete returns a step that deletes the Report with the given id. Its result is the deleted instance.
 func ReportDelete(id string) txn.TypedStep[*Report] {
-	return rkcyimpl.NewStep(ReportConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Report { return new(Report) })
+	return txn.TypedStep[*Report]{Step: txn.Step{
+		Concern: ReportConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Report { return new(Report) }}
 }
 
 // ReportCalls calls the commands of Report instances within a function.
@@ -763,12 +962,19 @@ func (c ReportCalls) Trusted() ReportCalls { return ReportCalls{rkcyimpl.Trusted
 
 // Create calls the step ReportCreate.
 func (c ReportCalls) Create(in *Report) txn.Future[*Report] {
-	return txn.Call(c.tx, ReportCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ReportConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Report { return new(Report) })
 }
 
 // Read calls the step ReportRead.
 func (c ReportCalls) Read(id string) txn.Future[*Report] {
-	return txn.Call(c.tx, ReportRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ReportConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Report { return new(Report) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -784,22 +990,36 @@ func (c ReportCalls) Edit(id string, change func(*Report) error) txn.Future[*Rep
 
 // Update calls the step ReportUpdate.
 func (c ReportCalls) Update(in *Report, paths ...string) txn.Future[*Report] {
-	return txn.Call(c.tx, ReportUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ReportConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Report { return new(Report) })
 }
 
 // Upsert calls the step ReportUpsert.
 func (c ReportCalls) Upsert(in *Report, paths ...string) txn.Future[*Report] {
-	return txn.Call(c.tx, ReportUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ReportConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Report { return new(Report) })
 }
 
 // Ensure calls the step ReportEnsure.
 func (c ReportCalls) Ensure(in *Report) txn.Future[*Report] {
-	return txn.Call(c.tx, ReportEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ReportConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Report { return new(Report) })
 }
 
 // Delete calls the step ReportDelete.
 func (c ReportCalls) Delete(id string) txn.Future[*Report] {
-	return txn.Call(c.tx, ReportDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ReportConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Report { return new(Report) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Report; see txn.ScheduleCall.

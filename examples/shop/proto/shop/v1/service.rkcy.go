@@ -101,7 +101,10 @@ func (*shopServiceEdge) stepRestock(in *RestockRequest) (none txn.TypedStep[*Pro
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(ProductConcern, in.GetId(), "Restock", v1.Access_ACCESS_WRITE, rkcyimpl.Payload(new(Item), in), func() *Product { return new(Product) }).AsCaller(), nil
+	return txn.TypedStep[*Product]{Step: txn.Step{
+		Concern: ProductConcern, Key: in.GetId(), Command: "Restock",
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.Payload(new(Item), in),
+	}, NewResult: func() *Product { return new(Product) }}.AsCaller(), nil
 }
 
 func (s *shopServiceEdge) CreateCart(ctx context.Context, in *CreateCartRequest) (*Cart, error) {
@@ -136,7 +139,10 @@ func (*shopServiceEdge) stepReadOrder(in *ReadOrderRequest) (none txn.TypedStep[
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Order { return new(Order) }).AsCaller(), nil
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Order { return new(Order) }}.AsCaller(), nil
 }
 
 func (s *shopServiceEdge) MakeReport(ctx context.Context, in *MakeReportRequest) (*Report, error) {

@@ -22,33 +22,54 @@ const ShowConcern = "show"
 
 // ShowCreate returns a step that creates in. Its result is the new instance.
 func ShowCreate(in *Show) txn.TypedStep[*Show] {
-	return rkcyimpl.NewStep(ShowConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Show { return new(Show) })
+	return txn.TypedStep[*Show]{Step: txn.Step{
+		Concern: ShowConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Show { return new(Show) }}
 }
 
 // ShowRead returns a step that reads the Show with the given id.
 func ShowRead(id string) txn.TypedStep[*Show] {
-	return rkcyimpl.NewStep(ShowConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Show { return new(Show) })
+	return txn.TypedStep[*Show]{Step: txn.Step{
+		Concern: ShowConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Show { return new(Show) }}
 }
 
 // ShowUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Show.
 func ShowUpdate(in *Show, paths ...string) txn.TypedStep[*Show] {
-	return rkcyimpl.NewStep(ShowConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Show { return new(Show) })
+	return txn.TypedStep[*Show]{Step: txn.Step{
+		Concern: ShowConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Show { return new(Show) }}
 }
 
 // ShowUpsert returns a step that creates in if it does not exist, and is otherwise like ShowUpdate.
 func ShowUpsert(in *Show, paths ...string) txn.TypedStep[*Show] {
-	return rkcyimpl.NewStep(ShowConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Show { return new(Show) })
+	return txn.TypedStep[*Show]{Step: txn.Step{
+		Concern: ShowConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Show { return new(Show) }}
 }
 
 // ShowEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ShowEnsure(in *Show) txn.TypedStep[*Show] {
-	return rkcyimpl.NewStep(ShowConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Show { return new(Show) })
+	return txn.TypedStep[*Show]{Step: txn.Step{
+		Concern: ShowConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Show { return new(Show) }}
 }
 
 // ShowDelete returns a step that deletes the Show with the given id. Its result is the deleted instance.
 func ShowDelete(id string) txn.TypedStep[*Show] {
-	return rkcyimpl.NewStep(ShowConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Show { return new(Show) })
+	return txn.TypedStep[*Show]{Step: txn.Step{
+		Concern: ShowConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Show { return new(Show) }}
 }
 
 // ShowCalls calls the commands of Show instances within a function.
@@ -65,12 +86,19 @@ func (c ShowCalls) Trusted() ShowCalls { return ShowCalls{rkcyimpl.Trusted(c.tx)
 
 // Create calls the step ShowCreate.
 func (c ShowCalls) Create(in *Show) txn.Future[*Show] {
-	return txn.Call(c.tx, ShowCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ShowConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Show { return new(Show) })
 }
 
 // Read calls the step ShowRead.
 func (c ShowCalls) Read(id string) txn.Future[*Show] {
-	return txn.Call(c.tx, ShowRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ShowConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Show { return new(Show) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -86,22 +114,36 @@ func (c ShowCalls) Edit(id string, change func(*Show) error) txn.Future[*Show] {
 
 // Update calls the step ShowUpdate.
 func (c ShowCalls) Update(in *Show, paths ...string) txn.Future[*Show] {
-	return txn.Call(c.tx, ShowUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ShowConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Show { return new(Show) })
 }
 
 // Upsert calls the step ShowUpsert.
 func (c ShowCalls) Upsert(in *Show, paths ...string) txn.Future[*Show] {
-	return txn.Call(c.tx, ShowUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ShowConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Show { return new(Show) })
 }
 
 // Ensure calls the step ShowEnsure.
 func (c ShowCalls) Ensure(in *Show) txn.Future[*Show] {
-	return txn.Call(c.tx, ShowEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ShowConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Show { return new(Show) })
 }
 
 // Delete calls the step ShowDelete.
 func (c ShowCalls) Delete(id string) txn.Future[*Show] {
-	return txn.Call(c.tx, ShowDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ShowConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Show { return new(Show) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Show; see txn.ScheduleCall.
@@ -194,68 +236,116 @@ const SeatConcern = "seat"
 
 // SeatCreate returns a step that creates in. Its result is the new instance.
 func SeatCreate(in *Seat) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatRead returns a step that reads the Seat with the given id.
 func SeatRead(id string) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Seat.
 func SeatUpdate(in *Seat, paths ...string) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatUpsert returns a step that creates in if it does not exist, and is otherwise like SeatUpdate.
 func SeatUpsert(in *Seat, paths ...string) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func SeatEnsure(in *Seat) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatDelete returns a step that deletes the Seat with the given id. Its result is the deleted instance.
 func SeatDelete(id string) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatHold returns a step that runs Hold on the Seat with the given id.
 func SeatHold(id string, in *Customer) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, id, "Hold", v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: id, Command: "Hold",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatDropHold returns a step that runs DropHold on the Seat with the given id.
 func SeatDropHold(id string, in *Customer) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, id, "DropHold", v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: id, Command: "DropHold",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatClaim returns a step that runs Claim on the Seat with the given id.
 func SeatClaim(id string, in *Customer) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, id, "Claim", v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) }).CompensatedBy("Release")
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: id, Command: "Claim",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: "Release",
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatRelease returns a step that runs Release on the Seat with the given id.
 func SeatRelease(id string, in *Customer) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, id, "Release", v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: id, Command: "Release",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatCharge returns a step that runs Charge on the Seat with the given id.
 func SeatCharge(id string, in *Card) txn.TypedStep[*Payment] {
-	return rkcyimpl.AsExternal(rkcyimpl.NewStep(SeatConcern, id, "Charge", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).CompensatedBy("Refund"))
+	return txn.TypedStep[*Payment]{Step: txn.Step{
+		Concern: SeatConcern, Key: id, Command: "Charge",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: "Refund",
+		IsExternal:   true,
+	}, NewResult: func() *Payment { return new(Payment) }}
 }
 
 // SeatRefund returns a step that runs Refund on the Seat with the given id.
 func SeatRefund(id string, in *Card) txn.TypedStep[*Payment] {
-	return rkcyimpl.AsExternal(rkcyimpl.NewStep(SeatConcern, id, "Refund", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).WithoutCompensation())
+	return txn.TypedStep[*Payment]{Step: txn.Step{
+		Concern: SeatConcern, Key: id, Command: "Refund",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+		IsExternal:     true,
+	}, NewResult: func() *Payment { return new(Payment) }}
 }
 
 // SeatSell returns a step that runs Sell on the Seat with the given id.
 func SeatSell(id string, in *Payment) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, id, "Sell", v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) }).WithoutCompensation()
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: id, Command: "Sell",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatCalls calls the commands of Seat instances within a function.
@@ -272,12 +362,19 @@ func (c SeatCalls) Trusted() SeatCalls { return SeatCalls{rkcyimpl.Trusted(c.tx)
 
 // Create calls the step SeatCreate.
 func (c SeatCalls) Create(in *Seat) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Seat { return new(Seat) })
 }
 
 // Read calls the step SeatRead.
 func (c SeatCalls) Read(id string) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Seat { return new(Seat) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -293,22 +390,36 @@ func (c SeatCalls) Edit(id string, change func(*Seat) error) txn.Future[*Seat] {
 
 // Update calls the step SeatUpdate.
 func (c SeatCalls) Update(in *Seat, paths ...string) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Seat { return new(Seat) })
 }
 
 // Upsert calls the step SeatUpsert.
 func (c SeatCalls) Upsert(in *Seat, paths ...string) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Seat { return new(Seat) })
 }
 
 // Ensure calls the step SeatEnsure.
 func (c SeatCalls) Ensure(in *Seat) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Seat { return new(Seat) })
 }
 
 // Delete calls the step SeatDelete.
 func (c SeatCalls) Delete(id string) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Seat { return new(Seat) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Seat; see txn.ScheduleCall.
@@ -323,37 +434,64 @@ func (c SeatCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 
 // Hold calls the step SeatHold.
 func (c SeatCalls) Hold(id string, in *Customer) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatHold(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: id, Command: "Hold",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Seat { return new(Seat) })
 }
 
 // DropHold calls the step SeatDropHold.
 func (c SeatCalls) DropHold(id string, in *Customer) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatDropHold(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: id, Command: "DropHold",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Seat { return new(Seat) })
 }
 
 // Claim calls the step SeatClaim.
 func (c SeatCalls) Claim(id string, in *Customer) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatClaim(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: id, Command: "Claim",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: "Release",
+	}), func() *Seat { return new(Seat) })
 }
 
 // Release calls the step SeatRelease.
 func (c SeatCalls) Release(id string, in *Customer) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatRelease(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: id, Command: "Release",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Seat { return new(Seat) })
 }
 
 // Charge calls the step SeatCharge.
 func (c SeatCalls) Charge(id string, in *Card) txn.Future[*Payment] {
-	return txn.Call(c.tx, SeatCharge(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: id, Command: "Charge",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: "Refund",
+		IsExternal:   true,
+	}), func() *Payment { return new(Payment) })
 }
 
 // Refund calls the step SeatRefund.
 func (c SeatCalls) Refund(id string, in *Card) txn.Future[*Payment] {
-	return txn.Call(c.tx, SeatRefund(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: id, Command: "Refund",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+		IsExternal:     true,
+	}), func() *Payment { return new(Payment) })
 }
 
 // Sell calls the step SeatSell.
 func (c SeatCalls) Sell(id string, in *Payment) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatSell(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: id, Command: "Sell",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+	}), func() *Seat { return new(Seat) })
 }
 
 var index_seat_available = column.NewIndex(new(Seat), 0)
@@ -645,7 +783,10 @@ func (*ticketsServiceEdge) stepReadSeat(in *SeatRequest) (none txn.TypedStep[*Se
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Seat { return new(Seat) }).AsCaller(), nil
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Seat { return new(Seat) }}.AsCaller(), nil
 }
 
 func (s *ticketsServiceEdge) Reserve(ctx context.Context, in *ReserveRequest) (*Reservation, error) {

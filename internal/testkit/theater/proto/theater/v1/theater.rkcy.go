@@ -21,33 +21,54 @@ const SeatConcern = "seat"
 
 // SeatCreate returns a step that creates in. Its result is the new instance.
 func SeatCreate(in *Seat) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatRead returns a step that reads the Seat with the given id.
 func SeatRead(id string) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Seat.
 func SeatUpdate(in *Seat, paths ...string) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatUpsert returns a step that creates in if it does not exist, and is otherwise like SeatUpdate.
 func SeatUpsert(in *Seat, paths ...string) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func SeatEnsure(in *Seat) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatDelete returns a step that deletes the Seat with the given id. Its result is the deleted instance.
 func SeatDelete(id string) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatCalls calls the commands of Seat instances within a function.
@@ -64,12 +85,19 @@ func (c SeatCalls) Trusted() SeatCalls { return SeatCalls{rkcyimpl.Trusted(c.tx)
 
 // Create calls the step SeatCreate.
 func (c SeatCalls) Create(in *Seat) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Seat { return new(Seat) })
 }
 
 // Read calls the step SeatRead.
 func (c SeatCalls) Read(id string) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Seat { return new(Seat) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -85,22 +113,36 @@ func (c SeatCalls) Edit(id string, change func(*Seat) error) txn.Future[*Seat] {
 
 // Update calls the step SeatUpdate.
 func (c SeatCalls) Update(in *Seat, paths ...string) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Seat { return new(Seat) })
 }
 
 // Upsert calls the step SeatUpsert.
 func (c SeatCalls) Upsert(in *Seat, paths ...string) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Seat { return new(Seat) })
 }
 
 // Ensure calls the step SeatEnsure.
 func (c SeatCalls) Ensure(in *Seat) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Seat { return new(Seat) })
 }
 
 // Delete calls the step SeatDelete.
 func (c SeatCalls) Delete(id string) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Seat { return new(Seat) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Seat; see txn.ScheduleCall.
@@ -284,7 +326,10 @@ func (*theaterServiceEdge) stepReadSeat(in *SeatRequest) (none txn.TypedStep[*Se
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Seat { return new(Seat) }).AsCaller(), nil
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Seat { return new(Seat) }}.AsCaller(), nil
 }
 
 func (s *theaterServiceEdge) SeatMap(ctx context.Context, in *ShowRequest) (*SeatList, error) {

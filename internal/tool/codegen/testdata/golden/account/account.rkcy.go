@@ -20,43 +20,71 @@ const AccountConcern = "account"
 
 // AccountCreate returns a step that creates in. Its result is the new instance.
 func AccountCreate(in *Account) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountRead returns a step that reads the Account with the given id.
 func AccountRead(id string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Account.
 func AccountUpdate(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountUpsert returns a step that creates in if it does not exist, and is otherwise like AccountUpdate.
 func AccountUpsert(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func AccountEnsure(in *Account) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountDelete returns a step that deletes the Account with the given id. Its result is the deleted instance.
 func AccountDelete(id string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountCredit returns a step that runs Credit on the Account with the given id.
 func AccountCredit(id string, in *Amount) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, "Credit", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: id, Command: "Credit",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountDebit returns a step that runs Debit on the Account with the given id.
 func AccountDebit(id string, in *Amount) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, "Debit", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) }).CompensatedBy("Credit")
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: id, Command: "Debit",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: "Credit",
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountCalls calls the commands of Account instances within a function.
@@ -73,12 +101,19 @@ func (c AccountCalls) Trusted() AccountCalls { return AccountCalls{rkcyimpl.Trus
 
 // Create calls the step AccountCreate.
 func (c AccountCalls) Create(in *Account) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Account { return new(Account) })
 }
 
 // Read calls the step AccountRead.
 func (c AccountCalls) Read(id string) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Account { return new(Account) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -94,22 +129,36 @@ func (c AccountCalls) Edit(id string, change func(*Account) error) txn.Future[*A
 
 // Update calls the step AccountUpdate.
 func (c AccountCalls) Update(in *Account, paths ...string) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Account { return new(Account) })
 }
 
 // Upsert calls the step AccountUpsert.
 func (c AccountCalls) Upsert(in *Account, paths ...string) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Account { return new(Account) })
 }
 
 // Ensure calls the step AccountEnsure.
 func (c AccountCalls) Ensure(in *Account) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Account { return new(Account) })
 }
 
 // Delete calls the step AccountDelete.
 func (c AccountCalls) Delete(id string) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Account { return new(Account) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Account; see txn.ScheduleCall.
@@ -124,12 +173,19 @@ func (c AccountCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 
 // Credit calls the step AccountCredit.
 func (c AccountCalls) Credit(id string, in *Amount) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountCredit(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: id, Command: "Credit",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Account { return new(Account) })
 }
 
 // Debit calls the step AccountDebit.
 func (c AccountCalls) Debit(id string, in *Amount) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountDebit(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: id, Command: "Debit",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: "Credit",
+	}), func() *Account { return new(Account) })
 }
 
 // AccountHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -221,33 +277,54 @@ const InvoiceConcern = "invoice"
 
 // InvoiceCreate returns a step that creates in. Its result is the new instance.
 func InvoiceCreate(in *Invoice) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Invoice { return new(Invoice) })
+	return txn.TypedStep[*Invoice]{Step: txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Invoice { return new(Invoice) }}
 }
 
 // InvoiceRead returns a step that reads the Invoice with the given id.
 func InvoiceRead(id string) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Invoice { return new(Invoice) })
+	return txn.TypedStep[*Invoice]{Step: txn.Step{
+		Concern: InvoiceConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Invoice { return new(Invoice) }}
 }
 
 // InvoiceUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Invoice.
 func InvoiceUpdate(in *Invoice, paths ...string) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invoice { return new(Invoice) })
+	return txn.TypedStep[*Invoice]{Step: txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Invoice { return new(Invoice) }}
 }
 
 // InvoiceUpsert returns a step that creates in if it does not exist, and is otherwise like InvoiceUpdate.
 func InvoiceUpsert(in *Invoice, paths ...string) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invoice { return new(Invoice) })
+	return txn.TypedStep[*Invoice]{Step: txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Invoice { return new(Invoice) }}
 }
 
 // InvoiceEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func InvoiceEnsure(in *Invoice) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Invoice { return new(Invoice) })
+	return txn.TypedStep[*Invoice]{Step: txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Invoice { return new(Invoice) }}
 }
 
 // InvoiceDelete returns a step that deletes the Invoice with the given id. Its result is the deleted instance.
 func InvoiceDelete(id string) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Invoice { return new(Invoice) })
+	return txn.TypedStep[*Invoice]{Step: txn.Step{
+		Concern: InvoiceConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Invoice { return new(Invoice) }}
 }
 
 // InvoiceCalls calls the commands of Invoice instances within a function.
@@ -264,12 +341,19 @@ func (c InvoiceCalls) Trusted() InvoiceCalls { return InvoiceCalls{rkcyimpl.Trus
 
 // Create calls the step InvoiceCreate.
 func (c InvoiceCalls) Create(in *Invoice) txn.Future[*Invoice] {
-	return txn.Call(c.tx, InvoiceCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Invoice { return new(Invoice) })
 }
 
 // Read calls the step InvoiceRead.
 func (c InvoiceCalls) Read(id string) txn.Future[*Invoice] {
-	return txn.Call(c.tx, InvoiceRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvoiceConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Invoice { return new(Invoice) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -285,22 +369,36 @@ func (c InvoiceCalls) Edit(id string, change func(*Invoice) error) txn.Future[*I
 
 // Update calls the step InvoiceUpdate.
 func (c InvoiceCalls) Update(in *Invoice, paths ...string) txn.Future[*Invoice] {
-	return txn.Call(c.tx, InvoiceUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Invoice { return new(Invoice) })
 }
 
 // Upsert calls the step InvoiceUpsert.
 func (c InvoiceCalls) Upsert(in *Invoice, paths ...string) txn.Future[*Invoice] {
-	return txn.Call(c.tx, InvoiceUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Invoice { return new(Invoice) })
 }
 
 // Ensure calls the step InvoiceEnsure.
 func (c InvoiceCalls) Ensure(in *Invoice) txn.Future[*Invoice] {
-	return txn.Call(c.tx, InvoiceEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Invoice { return new(Invoice) })
 }
 
 // Delete calls the step InvoiceDelete.
 func (c InvoiceCalls) Delete(id string) txn.Future[*Invoice] {
-	return txn.Call(c.tx, InvoiceDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvoiceConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Invoice { return new(Invoice) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Invoice; see txn.ScheduleCall.

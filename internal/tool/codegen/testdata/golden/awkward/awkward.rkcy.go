@@ -19,33 +19,54 @@ const PlaceConcern = "place"
 
 // PlaceCreate returns a step that creates in. Its result is the new instance.
 func PlaceCreate(in *Place) txn.TypedStep[*Place] {
-	return rkcyimpl.NewStep(PlaceConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Place { return new(Place) })
+	return txn.TypedStep[*Place]{Step: txn.Step{
+		Concern: PlaceConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Place { return new(Place) }}
 }
 
 // PlaceRead returns a step that reads the Place with the given id.
 func PlaceRead(id string) txn.TypedStep[*Place] {
-	return rkcyimpl.NewStep(PlaceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Place { return new(Place) })
+	return txn.TypedStep[*Place]{Step: txn.Step{
+		Concern: PlaceConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Place { return new(Place) }}
 }
 
 // PlaceUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Place.
 func PlaceUpdate(in *Place, paths ...string) txn.TypedStep[*Place] {
-	return rkcyimpl.NewStep(PlaceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Place { return new(Place) })
+	return txn.TypedStep[*Place]{Step: txn.Step{
+		Concern: PlaceConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Place { return new(Place) }}
 }
 
 // PlaceUpsert returns a step that creates in if it does not exist, and is otherwise like PlaceUpdate.
 func PlaceUpsert(in *Place, paths ...string) txn.TypedStep[*Place] {
-	return rkcyimpl.NewStep(PlaceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Place { return new(Place) })
+	return txn.TypedStep[*Place]{Step: txn.Step{
+		Concern: PlaceConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Place { return new(Place) }}
 }
 
 // PlaceEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func PlaceEnsure(in *Place) txn.TypedStep[*Place] {
-	return rkcyimpl.NewStep(PlaceConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Place { return new(Place) })
+	return txn.TypedStep[*Place]{Step: txn.Step{
+		Concern: PlaceConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Place { return new(Place) }}
 }
 
 // PlaceDelete returns a step that deletes the Place with the given id. Its result is the deleted instance.
 func PlaceDelete(id string) txn.TypedStep[*Place] {
-	return rkcyimpl.NewStep(PlaceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Place { return new(Place) })
+	return txn.TypedStep[*Place]{Step: txn.Step{
+		Concern: PlaceConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Place { return new(Place) }}
 }
 
 // PlaceCalls calls the commands of Place instances within a function.
@@ -62,12 +83,19 @@ func (c PlaceCalls) Trusted() PlaceCalls { return PlaceCalls{rkcyimpl.Trusted(c.
 
 // Create calls the step PlaceCreate.
 func (c PlaceCalls) Create(in *Place) txn.Future[*Place] {
-	return txn.Call(c.tx, PlaceCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PlaceConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Place { return new(Place) })
 }
 
 // Read calls the step PlaceRead.
 func (c PlaceCalls) Read(id string) txn.Future[*Place] {
-	return txn.Call(c.tx, PlaceRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PlaceConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Place { return new(Place) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -83,22 +111,36 @@ func (c PlaceCalls) Edit(id string, change func(*Place) error) txn.Future[*Place
 
 // Update calls the step PlaceUpdate.
 func (c PlaceCalls) Update(in *Place, paths ...string) txn.Future[*Place] {
-	return txn.Call(c.tx, PlaceUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PlaceConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Place { return new(Place) })
 }
 
 // Upsert calls the step PlaceUpsert.
 func (c PlaceCalls) Upsert(in *Place, paths ...string) txn.Future[*Place] {
-	return txn.Call(c.tx, PlaceUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PlaceConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Place { return new(Place) })
 }
 
 // Ensure calls the step PlaceEnsure.
 func (c PlaceCalls) Ensure(in *Place) txn.Future[*Place] {
-	return txn.Call(c.tx, PlaceEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PlaceConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Place { return new(Place) })
 }
 
 // Delete calls the step PlaceDelete.
 func (c PlaceCalls) Delete(id string) txn.Future[*Place] {
-	return txn.Call(c.tx, PlaceDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PlaceConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Place { return new(Place) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Place; see txn.ScheduleCall.

@@ -17,43 +17,70 @@ const BillConcern = "bill"
 
 // BillCreate returns a step that creates in. Its result is the new instance.
 func BillCreate(in *Bill) txn.TypedStep[*Bill] {
-	return rkcyimpl.NewStep(BillConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Bill { return new(Bill) })
+	return txn.TypedStep[*Bill]{Step: txn.Step{
+		Concern: BillConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Bill { return new(Bill) }}
 }
 
 // BillRead returns a step that reads the Bill with the given id.
 func BillRead(id string) txn.TypedStep[*Bill] {
-	return rkcyimpl.NewStep(BillConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Bill { return new(Bill) })
+	return txn.TypedStep[*Bill]{Step: txn.Step{
+		Concern: BillConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Bill { return new(Bill) }}
 }
 
 // BillUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Bill.
 func BillUpdate(in *Bill, paths ...string) txn.TypedStep[*Bill] {
-	return rkcyimpl.NewStep(BillConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Bill { return new(Bill) })
+	return txn.TypedStep[*Bill]{Step: txn.Step{
+		Concern: BillConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Bill { return new(Bill) }}
 }
 
 // BillUpsert returns a step that creates in if it does not exist, and is otherwise like BillUpdate.
 func BillUpsert(in *Bill, paths ...string) txn.TypedStep[*Bill] {
-	return rkcyimpl.NewStep(BillConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Bill { return new(Bill) })
+	return txn.TypedStep[*Bill]{Step: txn.Step{
+		Concern: BillConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Bill { return new(Bill) }}
 }
 
 // BillEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func BillEnsure(in *Bill) txn.TypedStep[*Bill] {
-	return rkcyimpl.NewStep(BillConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Bill { return new(Bill) })
+	return txn.TypedStep[*Bill]{Step: txn.Step{
+		Concern: BillConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Bill { return new(Bill) }}
 }
 
 // BillDelete returns a step that deletes the Bill with the given id. Its result is the deleted instance.
 func BillDelete(id string) txn.TypedStep[*Bill] {
-	return rkcyimpl.NewStep(BillConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Bill { return new(Bill) })
+	return txn.TypedStep[*Bill]{Step: txn.Step{
+		Concern: BillConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Bill { return new(Bill) }}
 }
 
 // BillPay returns a step that runs Pay on the Bill with the given id.
 func BillPay(id string, in *Payment) txn.TypedStep[*Bill] {
-	return rkcyimpl.NewStep(BillConcern, id, "Pay", v1.Access_ACCESS_WRITE, in, func() *Bill { return new(Bill) })
+	return txn.TypedStep[*Bill]{Step: txn.Step{
+		Concern: BillConcern, Key: id, Command: "Pay",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Bill { return new(Bill) }}
 }
 
 // BillShow returns a step that runs Show on the Bill with the given id.
 func BillShow(id string, in *Payment) txn.TypedStep[*Bill] {
-	return rkcyimpl.NewStep(BillConcern, id, "Show", v1.Access_ACCESS_READ, in, func() *Bill { return new(Bill) })
+	return txn.TypedStep[*Bill]{Step: txn.Step{
+		Concern: BillConcern, Key: id, Command: "Show",
+		Access: v1.Access_ACCESS_READ, Payload: in,
+	}, NewResult: func() *Bill { return new(Bill) }}
 }
 
 // BillCalls calls the commands of Bill instances within a function.
@@ -70,12 +97,19 @@ func (c BillCalls) Trusted() BillCalls { return BillCalls{rkcyimpl.Trusted(c.tx)
 
 // Create calls the step BillCreate.
 func (c BillCalls) Create(in *Bill) txn.Future[*Bill] {
-	return txn.Call(c.tx, BillCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: BillConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Bill { return new(Bill) })
 }
 
 // Read calls the step BillRead.
 func (c BillCalls) Read(id string) txn.Future[*Bill] {
-	return txn.Call(c.tx, BillRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: BillConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Bill { return new(Bill) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -91,22 +125,36 @@ func (c BillCalls) Edit(id string, change func(*Bill) error) txn.Future[*Bill] {
 
 // Update calls the step BillUpdate.
 func (c BillCalls) Update(in *Bill, paths ...string) txn.Future[*Bill] {
-	return txn.Call(c.tx, BillUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: BillConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Bill { return new(Bill) })
 }
 
 // Upsert calls the step BillUpsert.
 func (c BillCalls) Upsert(in *Bill, paths ...string) txn.Future[*Bill] {
-	return txn.Call(c.tx, BillUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: BillConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Bill { return new(Bill) })
 }
 
 // Ensure calls the step BillEnsure.
 func (c BillCalls) Ensure(in *Bill) txn.Future[*Bill] {
-	return txn.Call(c.tx, BillEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: BillConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Bill { return new(Bill) })
 }
 
 // Delete calls the step BillDelete.
 func (c BillCalls) Delete(id string) txn.Future[*Bill] {
-	return txn.Call(c.tx, BillDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: BillConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Bill { return new(Bill) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Bill; see txn.ScheduleCall.
@@ -121,12 +169,18 @@ func (c BillCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 
 // Pay calls the step BillPay.
 func (c BillCalls) Pay(id string, in *Payment) txn.Future[*Bill] {
-	return txn.Call(c.tx, BillPay(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: BillConcern, Key: id, Command: "Pay",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Bill { return new(Bill) })
 }
 
 // Show calls the step BillShow.
 func (c BillCalls) Show(id string, in *Payment) txn.Future[*Bill] {
-	return txn.Call(c.tx, BillShow(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: BillConcern, Key: id, Command: "Show",
+		Access: v1.Access_ACCESS_READ, Payload: in,
+	}), func() *Bill { return new(Bill) })
 }
 
 // BillHandler implements the Concern's commands. Its methods are called concurrently for different

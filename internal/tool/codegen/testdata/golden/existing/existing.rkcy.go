@@ -60,33 +60,54 @@ func (x *Order) SetDiscountDecimal(d decimal.Decimal) { column.SetDecimal(x, 4, 
 
 // OrderCreate returns a step that creates in. Its result is the new instance.
 func OrderCreate(in *Order) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderRead returns a step that reads the Order with the given id.
 func OrderRead(id OrderKey) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Order.
 func OrderUpdate(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderUpsert returns a step that creates in if it does not exist, and is otherwise like OrderUpdate.
 func OrderUpsert(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func OrderEnsure(in *Order) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderDelete returns a step that deletes the Order with the given id. Its result is the deleted instance.
 func OrderDelete(id OrderKey) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderCalls calls the commands of Order instances within a function.
@@ -103,12 +124,19 @@ func (c OrderCalls) Trusted() OrderCalls { return OrderCalls{rkcyimpl.Trusted(c.
 
 // Create calls the step OrderCreate.
 func (c OrderCalls) Create(in *Order) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Order { return new(Order) })
 }
 
 // Read calls the step OrderRead.
 func (c OrderCalls) Read(id OrderKey) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Order { return new(Order) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -124,22 +152,36 @@ func (c OrderCalls) Edit(id OrderKey, change func(*Order) error) txn.Future[*Ord
 
 // Update calls the step OrderUpdate.
 func (c OrderCalls) Update(in *Order, paths ...string) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Order { return new(Order) })
 }
 
 // Upsert calls the step OrderUpsert.
 func (c OrderCalls) Upsert(in *Order, paths ...string) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Order { return new(Order) })
 }
 
 // Ensure calls the step OrderEnsure.
 func (c OrderCalls) Ensure(in *Order) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Order { return new(Order) })
 }
 
 // Delete calls the step OrderDelete.
 func (c OrderCalls) Delete(id OrderKey) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Order { return new(Order) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Order; see txn.ScheduleCall.
@@ -254,33 +296,54 @@ const CustomerConcern = "customer"
 
 // CustomerCreate returns a step that creates in. Its result is the new instance.
 func CustomerCreate(in *Customer) txn.TypedStep[*Customer] {
-	return rkcyimpl.NewStep(CustomerConcern, in.GetEmail(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Customer { return new(Customer) })
+	return txn.TypedStep[*Customer]{Step: txn.Step{
+		Concern: CustomerConcern, Key: in.GetEmail(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Customer { return new(Customer) }}
 }
 
 // CustomerRead returns a step that reads the Customer with the given email.
 func CustomerRead(id string) txn.TypedStep[*Customer] {
-	return rkcyimpl.NewStep(CustomerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Customer { return new(Customer) })
+	return txn.TypedStep[*Customer]{Step: txn.Step{
+		Concern: CustomerConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Customer { return new(Customer) }}
 }
 
 // CustomerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Customer.
 func CustomerUpdate(in *Customer, paths ...string) txn.TypedStep[*Customer] {
-	return rkcyimpl.NewStep(CustomerConcern, in.GetEmail(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
+	return txn.TypedStep[*Customer]{Step: txn.Step{
+		Concern: CustomerConcern, Key: in.GetEmail(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Customer { return new(Customer) }}
 }
 
 // CustomerUpsert returns a step that creates in if it does not exist, and is otherwise like CustomerUpdate.
 func CustomerUpsert(in *Customer, paths ...string) txn.TypedStep[*Customer] {
-	return rkcyimpl.NewStep(CustomerConcern, in.GetEmail(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
+	return txn.TypedStep[*Customer]{Step: txn.Step{
+		Concern: CustomerConcern, Key: in.GetEmail(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Customer { return new(Customer) }}
 }
 
 // CustomerEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func CustomerEnsure(in *Customer) txn.TypedStep[*Customer] {
-	return rkcyimpl.NewStep(CustomerConcern, in.GetEmail(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Customer { return new(Customer) })
+	return txn.TypedStep[*Customer]{Step: txn.Step{
+		Concern: CustomerConcern, Key: in.GetEmail(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Customer { return new(Customer) }}
 }
 
 // CustomerDelete returns a step that deletes the Customer with the given email. Its result is the deleted instance.
 func CustomerDelete(id string) txn.TypedStep[*Customer] {
-	return rkcyimpl.NewStep(CustomerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Customer { return new(Customer) })
+	return txn.TypedStep[*Customer]{Step: txn.Step{
+		Concern: CustomerConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Customer { return new(Customer) }}
 }
 
 // CustomerCalls calls the commands of Customer instances within a function.
@@ -297,12 +360,19 @@ func (c CustomerCalls) Trusted() CustomerCalls { return CustomerCalls{rkcyimpl.T
 
 // Create calls the step CustomerCreate.
 func (c CustomerCalls) Create(in *Customer) txn.Future[*Customer] {
-	return txn.Call(c.tx, CustomerCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CustomerConcern, Key: in.GetEmail(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Customer { return new(Customer) })
 }
 
 // Read calls the step CustomerRead.
 func (c CustomerCalls) Read(id string) txn.Future[*Customer] {
-	return txn.Call(c.tx, CustomerRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CustomerConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Customer { return new(Customer) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -318,22 +388,36 @@ func (c CustomerCalls) Edit(id string, change func(*Customer) error) txn.Future[
 
 // Update calls the step CustomerUpdate.
 func (c CustomerCalls) Update(in *Customer, paths ...string) txn.Future[*Customer] {
-	return txn.Call(c.tx, CustomerUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CustomerConcern, Key: in.GetEmail(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Customer { return new(Customer) })
 }
 
 // Upsert calls the step CustomerUpsert.
 func (c CustomerCalls) Upsert(in *Customer, paths ...string) txn.Future[*Customer] {
-	return txn.Call(c.tx, CustomerUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CustomerConcern, Key: in.GetEmail(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Customer { return new(Customer) })
 }
 
 // Ensure calls the step CustomerEnsure.
 func (c CustomerCalls) Ensure(in *Customer) txn.Future[*Customer] {
-	return txn.Call(c.tx, CustomerEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CustomerConcern, Key: in.GetEmail(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Customer { return new(Customer) })
 }
 
 // Delete calls the step CustomerDelete.
 func (c CustomerCalls) Delete(id string) txn.Future[*Customer] {
-	return txn.Call(c.tx, CustomerDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CustomerConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Customer { return new(Customer) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Customer; see txn.ScheduleCall.
@@ -441,33 +525,54 @@ func (x *Seat) Key() SeatKey {
 
 // SeatCreate returns a step that creates in. Its result is the new instance.
 func SeatCreate(in *Seat) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatRead returns a step that reads the Seat with the given id.
 func SeatRead(id SeatKey) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Seat.
 func SeatUpdate(in *Seat, paths ...string) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatUpsert returns a step that creates in if it does not exist, and is otherwise like SeatUpdate.
 func SeatUpsert(in *Seat, paths ...string) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func SeatEnsure(in *Seat) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatDelete returns a step that deletes the Seat with the given id. Its result is the deleted instance.
 func SeatDelete(id SeatKey) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatCalls calls the commands of Seat instances within a function.
@@ -484,12 +589,19 @@ func (c SeatCalls) Trusted() SeatCalls { return SeatCalls{rkcyimpl.Trusted(c.tx)
 
 // Create calls the step SeatCreate.
 func (c SeatCalls) Create(in *Seat) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Seat { return new(Seat) })
 }
 
 // Read calls the step SeatRead.
 func (c SeatCalls) Read(id SeatKey) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Seat { return new(Seat) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -505,22 +617,36 @@ func (c SeatCalls) Edit(id SeatKey, change func(*Seat) error) txn.Future[*Seat] 
 
 // Update calls the step SeatUpdate.
 func (c SeatCalls) Update(in *Seat, paths ...string) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Seat { return new(Seat) })
 }
 
 // Upsert calls the step SeatUpsert.
 func (c SeatCalls) Upsert(in *Seat, paths ...string) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Seat { return new(Seat) })
 }
 
 // Ensure calls the step SeatEnsure.
 func (c SeatCalls) Ensure(in *Seat) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Seat { return new(Seat) })
 }
 
 // Delete calls the step SeatDelete.
 func (c SeatCalls) Delete(id SeatKey) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Seat { return new(Seat) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Seat; see txn.ScheduleCall.
@@ -614,33 +740,54 @@ func (x *Price) SetAmountDecimal(d decimal.Decimal) { column.SetDecimal(x, 2, d)
 
 // PriceCreate returns a step that creates in. Its result is the new instance.
 func PriceCreate(in *Price) txn.TypedStep[*Price] {
-	return rkcyimpl.NewStep(PriceConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Price { return new(Price) })
+	return txn.TypedStep[*Price]{Step: txn.Step{
+		Concern: PriceConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Price { return new(Price) }}
 }
 
 // PriceRead returns a step that reads the Price with the given id.
 func PriceRead(id string) txn.TypedStep[*Price] {
-	return rkcyimpl.NewStep(PriceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Price { return new(Price) })
+	return txn.TypedStep[*Price]{Step: txn.Step{
+		Concern: PriceConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Price { return new(Price) }}
 }
 
 // PriceUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Price.
 func PriceUpdate(in *Price, paths ...string) txn.TypedStep[*Price] {
-	return rkcyimpl.NewStep(PriceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Price { return new(Price) })
+	return txn.TypedStep[*Price]{Step: txn.Step{
+		Concern: PriceConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Price { return new(Price) }}
 }
 
 // PriceUpsert returns a step that creates in if it does not exist, and is otherwise like PriceUpdate.
 func PriceUpsert(in *Price, paths ...string) txn.TypedStep[*Price] {
-	return rkcyimpl.NewStep(PriceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Price { return new(Price) })
+	return txn.TypedStep[*Price]{Step: txn.Step{
+		Concern: PriceConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Price { return new(Price) }}
 }
 
 // PriceEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func PriceEnsure(in *Price) txn.TypedStep[*Price] {
-	return rkcyimpl.NewStep(PriceConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Price { return new(Price) })
+	return txn.TypedStep[*Price]{Step: txn.Step{
+		Concern: PriceConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Price { return new(Price) }}
 }
 
 // PriceDelete returns a step that deletes the Price with the given id. Its result is the deleted instance.
 func PriceDelete(id string) txn.TypedStep[*Price] {
-	return rkcyimpl.NewStep(PriceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Price { return new(Price) })
+	return txn.TypedStep[*Price]{Step: txn.Step{
+		Concern: PriceConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Price { return new(Price) }}
 }
 
 // PriceCalls calls the commands of Price instances within a function.
@@ -657,12 +804,19 @@ func (c PriceCalls) Trusted() PriceCalls { return PriceCalls{rkcyimpl.Trusted(c.
 
 // Create calls the step PriceCreate.
 func (c PriceCalls) Create(in *Price) txn.Future[*Price] {
-	return txn.Call(c.tx, PriceCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PriceConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Price { return new(Price) })
 }
 
 // Read calls the step PriceRead.
 func (c PriceCalls) Read(id string) txn.Future[*Price] {
-	return txn.Call(c.tx, PriceRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PriceConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Price { return new(Price) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -678,22 +832,36 @@ func (c PriceCalls) Edit(id string, change func(*Price) error) txn.Future[*Price
 
 // Update calls the step PriceUpdate.
 func (c PriceCalls) Update(in *Price, paths ...string) txn.Future[*Price] {
-	return txn.Call(c.tx, PriceUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PriceConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Price { return new(Price) })
 }
 
 // Upsert calls the step PriceUpsert.
 func (c PriceCalls) Upsert(in *Price, paths ...string) txn.Future[*Price] {
-	return txn.Call(c.tx, PriceUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PriceConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Price { return new(Price) })
 }
 
 // Ensure calls the step PriceEnsure.
 func (c PriceCalls) Ensure(in *Price) txn.Future[*Price] {
-	return txn.Call(c.tx, PriceEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PriceConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Price { return new(Price) })
 }
 
 // Delete calls the step PriceDelete.
 func (c PriceCalls) Delete(id string) txn.Future[*Price] {
-	return txn.Call(c.tx, PriceDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PriceConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Price { return new(Price) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Price; see txn.ScheduleCall.

@@ -20,43 +20,70 @@ const CounterConcern = "counter"
 
 // CounterCreate returns a step that creates in. Its result is the new instance.
 func CounterCreate(in *Counter) txn.TypedStep[*Counter] {
-	return rkcyimpl.NewStep(CounterConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Counter { return new(Counter) })
+	return txn.TypedStep[*Counter]{Step: txn.Step{
+		Concern: CounterConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Counter { return new(Counter) }}
 }
 
 // CounterRead returns a step that reads the Counter with the given id.
 func CounterRead(id string) txn.TypedStep[*Counter] {
-	return rkcyimpl.NewStep(CounterConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Counter { return new(Counter) })
+	return txn.TypedStep[*Counter]{Step: txn.Step{
+		Concern: CounterConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Counter { return new(Counter) }}
 }
 
 // CounterUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Counter.
 func CounterUpdate(in *Counter, paths ...string) txn.TypedStep[*Counter] {
-	return rkcyimpl.NewStep(CounterConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Counter { return new(Counter) })
+	return txn.TypedStep[*Counter]{Step: txn.Step{
+		Concern: CounterConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Counter { return new(Counter) }}
 }
 
 // CounterUpsert returns a step that creates in if it does not exist, and is otherwise like CounterUpdate.
 func CounterUpsert(in *Counter, paths ...string) txn.TypedStep[*Counter] {
-	return rkcyimpl.NewStep(CounterConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Counter { return new(Counter) })
+	return txn.TypedStep[*Counter]{Step: txn.Step{
+		Concern: CounterConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Counter { return new(Counter) }}
 }
 
 // CounterEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func CounterEnsure(in *Counter) txn.TypedStep[*Counter] {
-	return rkcyimpl.NewStep(CounterConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Counter { return new(Counter) })
+	return txn.TypedStep[*Counter]{Step: txn.Step{
+		Concern: CounterConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Counter { return new(Counter) }}
 }
 
 // CounterDelete returns a step that deletes the Counter with the given id. Its result is the deleted instance.
 func CounterDelete(id string) txn.TypedStep[*Counter] {
-	return rkcyimpl.NewStep(CounterConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Counter { return new(Counter) })
+	return txn.TypedStep[*Counter]{Step: txn.Step{
+		Concern: CounterConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Counter { return new(Counter) }}
 }
 
 // CounterAdd returns a step that runs Add on the Counter with the given id.
 func CounterAdd(id string, in *payload.In) txn.TypedStep[*payload.Out] {
-	return rkcyimpl.NewStep(CounterConcern, id, "Add", v1.Access_ACCESS_WRITE, in, func() *payload.Out { return new(payload.Out) })
+	return txn.TypedStep[*payload.Out]{Step: txn.Step{
+		Concern: CounterConcern, Key: id, Command: "Add",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *payload.Out { return new(payload.Out) }}
 }
 
 // CounterReset returns a step that runs Reset on the Counter with the given id.
 func CounterReset(id string, in *emptypb.Empty) txn.TypedStep[*wrapperspb.Int64Value] {
-	return rkcyimpl.NewStep(CounterConcern, id, "Reset", v1.Access_ACCESS_WRITE, in, func() *wrapperspb.Int64Value { return new(wrapperspb.Int64Value) })
+	return txn.TypedStep[*wrapperspb.Int64Value]{Step: txn.Step{
+		Concern: CounterConcern, Key: id, Command: "Reset",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *wrapperspb.Int64Value { return new(wrapperspb.Int64Value) }}
 }
 
 // CounterCalls calls the commands of Counter instances within a function.
@@ -73,12 +100,19 @@ func (c CounterCalls) Trusted() CounterCalls { return CounterCalls{rkcyimpl.Trus
 
 // Create calls the step CounterCreate.
 func (c CounterCalls) Create(in *Counter) txn.Future[*Counter] {
-	return txn.Call(c.tx, CounterCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CounterConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Counter { return new(Counter) })
 }
 
 // Read calls the step CounterRead.
 func (c CounterCalls) Read(id string) txn.Future[*Counter] {
-	return txn.Call(c.tx, CounterRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CounterConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Counter { return new(Counter) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -94,22 +128,36 @@ func (c CounterCalls) Edit(id string, change func(*Counter) error) txn.Future[*C
 
 // Update calls the step CounterUpdate.
 func (c CounterCalls) Update(in *Counter, paths ...string) txn.Future[*Counter] {
-	return txn.Call(c.tx, CounterUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CounterConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Counter { return new(Counter) })
 }
 
 // Upsert calls the step CounterUpsert.
 func (c CounterCalls) Upsert(in *Counter, paths ...string) txn.Future[*Counter] {
-	return txn.Call(c.tx, CounterUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CounterConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Counter { return new(Counter) })
 }
 
 // Ensure calls the step CounterEnsure.
 func (c CounterCalls) Ensure(in *Counter) txn.Future[*Counter] {
-	return txn.Call(c.tx, CounterEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CounterConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Counter { return new(Counter) })
 }
 
 // Delete calls the step CounterDelete.
 func (c CounterCalls) Delete(id string) txn.Future[*Counter] {
-	return txn.Call(c.tx, CounterDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CounterConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Counter { return new(Counter) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Counter; see txn.ScheduleCall.
@@ -124,12 +172,18 @@ func (c CounterCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 
 // Add calls the step CounterAdd.
 func (c CounterCalls) Add(id string, in *payload.In) txn.Future[*payload.Out] {
-	return txn.Call(c.tx, CounterAdd(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CounterConcern, Key: id, Command: "Add",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *payload.Out { return new(payload.Out) })
 }
 
 // Reset calls the step CounterReset.
 func (c CounterCalls) Reset(id string, in *emptypb.Empty) txn.Future[*wrapperspb.Int64Value] {
-	return txn.Call(c.tx, CounterReset(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CounterConcern, Key: id, Command: "Reset",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *wrapperspb.Int64Value { return new(wrapperspb.Int64Value) })
 }
 
 // CounterHandler implements the Concern's commands. Its methods are called concurrently for different

@@ -22,55 +22,91 @@ const HeroConcern = "hero"
 
 // HeroCreate returns a step that creates in. Its result is the new instance.
 func HeroCreate(in *Hero) txn.TypedStep[*Hero] {
-	return rkcyimpl.NewStep(HeroConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Hero { return new(Hero) })
+	return txn.TypedStep[*Hero]{Step: txn.Step{
+		Concern: HeroConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Hero { return new(Hero) }}
 }
 
 // HeroRead returns a step that reads the Hero with the given id.
 func HeroRead(id string) txn.TypedStep[*Hero] {
-	return rkcyimpl.NewStep(HeroConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Hero { return new(Hero) })
+	return txn.TypedStep[*Hero]{Step: txn.Step{
+		Concern: HeroConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Hero { return new(Hero) }}
 }
 
 // HeroUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Hero.
 func HeroUpdate(in *Hero, paths ...string) txn.TypedStep[*Hero] {
-	return rkcyimpl.NewStep(HeroConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Hero { return new(Hero) })
+	return txn.TypedStep[*Hero]{Step: txn.Step{
+		Concern: HeroConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Hero { return new(Hero) }}
 }
 
 // HeroUpsert returns a step that creates in if it does not exist, and is otherwise like HeroUpdate.
 func HeroUpsert(in *Hero, paths ...string) txn.TypedStep[*Hero] {
-	return rkcyimpl.NewStep(HeroConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Hero { return new(Hero) })
+	return txn.TypedStep[*Hero]{Step: txn.Step{
+		Concern: HeroConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Hero { return new(Hero) }}
 }
 
 // HeroEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func HeroEnsure(in *Hero) txn.TypedStep[*Hero] {
-	return rkcyimpl.NewStep(HeroConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Hero { return new(Hero) })
+	return txn.TypedStep[*Hero]{Step: txn.Step{
+		Concern: HeroConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Hero { return new(Hero) }}
 }
 
 // HeroDelete returns a step that deletes the Hero with the given id. Its result is the deleted instance.
 func HeroDelete(id string) txn.TypedStep[*Hero] {
-	return rkcyimpl.NewStep(HeroConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Hero { return new(Hero) })
+	return txn.TypedStep[*Hero]{Step: txn.Step{
+		Concern: HeroConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Hero { return new(Hero) }}
 }
 
 // HeroSpend returns a step that runs Spend on the Hero with the given id.
 func HeroSpend(id string, in *Gold) txn.TypedStep[*Hero] {
-	return rkcyimpl.NewStep(HeroConcern, id, "Spend", v1.Access_ACCESS_WRITE, in, func() *Hero { return new(Hero) }).WithoutCompensation()
+	return txn.TypedStep[*Hero]{Step: txn.Step{
+		Concern: HeroConcern, Key: id, Command: "Spend",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+	}, NewResult: func() *Hero { return new(Hero) }}
 }
 
 // HeroCount returns a step that runs Count on the Hero with the given id.
 func HeroCount(id string, in *Gold) txn.TypedStep[*Gold] {
-	return rkcyimpl.NewStep(HeroConcern, id, "Count", v1.Access_ACCESS_READ, in, func() *Gold { return new(Gold) })
+	return txn.TypedStep[*Gold]{Step: txn.Step{
+		Concern: HeroConcern, Key: id, Command: "Count",
+		Access: v1.Access_ACCESS_READ, Payload: in,
+	}, NewResult: func() *Gold { return new(Gold) }}
 }
 
 // HeroAfford returns a step that runs Afford on the Hero with the given id.
 //
 // Fails unless the hero has the given amount.
 func HeroAfford(id string, in *Gold) txn.TypedStep[*Hero] {
-	return rkcyimpl.NewStep(HeroConcern, id, "Afford", v1.Access_ACCESS_READ, in, func() *Hero { return new(Hero) })
+	return txn.TypedStep[*Hero]{Step: txn.Step{
+		Concern: HeroConcern, Key: id, Command: "Afford",
+		Access: v1.Access_ACCESS_READ, Payload: in,
+	}, NewResult: func() *Hero { return new(Hero) }}
 }
 
 // HeroMail returns a step that runs Mail on the Hero with the given id.
 func HeroMail(id string, in *Gold) txn.TypedStep[*Hero] {
-	return rkcyimpl.AsExternal(rkcyimpl.NewStep(HeroConcern, id, "Mail", v1.Access_ACCESS_WRITE, in, func() *Hero { return new(Hero) }).WithoutCompensation())
+	return txn.TypedStep[*Hero]{Step: txn.Step{
+		Concern: HeroConcern, Key: id, Command: "Mail",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+		IsExternal:     true,
+	}, NewResult: func() *Hero { return new(Hero) }}
 }
 
 // HeroCalls calls the commands of Hero instances within a function.
@@ -87,12 +123,19 @@ func (c HeroCalls) Trusted() HeroCalls { return HeroCalls{rkcyimpl.Trusted(c.tx)
 
 // Create calls the step HeroCreate.
 func (c HeroCalls) Create(in *Hero) txn.Future[*Hero] {
-	return txn.Call(c.tx, HeroCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: HeroConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Hero { return new(Hero) })
 }
 
 // Read calls the step HeroRead.
 func (c HeroCalls) Read(id string) txn.Future[*Hero] {
-	return txn.Call(c.tx, HeroRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: HeroConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Hero { return new(Hero) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -108,22 +151,36 @@ func (c HeroCalls) Edit(id string, change func(*Hero) error) txn.Future[*Hero] {
 
 // Update calls the step HeroUpdate.
 func (c HeroCalls) Update(in *Hero, paths ...string) txn.Future[*Hero] {
-	return txn.Call(c.tx, HeroUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: HeroConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Hero { return new(Hero) })
 }
 
 // Upsert calls the step HeroUpsert.
 func (c HeroCalls) Upsert(in *Hero, paths ...string) txn.Future[*Hero] {
-	return txn.Call(c.tx, HeroUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: HeroConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Hero { return new(Hero) })
 }
 
 // Ensure calls the step HeroEnsure.
 func (c HeroCalls) Ensure(in *Hero) txn.Future[*Hero] {
-	return txn.Call(c.tx, HeroEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: HeroConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Hero { return new(Hero) })
 }
 
 // Delete calls the step HeroDelete.
 func (c HeroCalls) Delete(id string) txn.Future[*Hero] {
-	return txn.Call(c.tx, HeroDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: HeroConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Hero { return new(Hero) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Hero; see txn.ScheduleCall.
@@ -138,24 +195,39 @@ func (c HeroCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 
 // Spend calls the step HeroSpend.
 func (c HeroCalls) Spend(id string, in *Gold) txn.Future[*Hero] {
-	return txn.Call(c.tx, HeroSpend(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: HeroConcern, Key: id, Command: "Spend",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+	}), func() *Hero { return new(Hero) })
 }
 
 // Count calls the step HeroCount.
 func (c HeroCalls) Count(id string, in *Gold) txn.Future[*Gold] {
-	return txn.Call(c.tx, HeroCount(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: HeroConcern, Key: id, Command: "Count",
+		Access: v1.Access_ACCESS_READ, Payload: in,
+	}), func() *Gold { return new(Gold) })
 }
 
 // Afford calls the step HeroAfford.
 //
 // Fails unless the hero has the given amount.
 func (c HeroCalls) Afford(id string, in *Gold) txn.Future[*Hero] {
-	return txn.Call(c.tx, HeroAfford(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: HeroConcern, Key: id, Command: "Afford",
+		Access: v1.Access_ACCESS_READ, Payload: in,
+	}), func() *Hero { return new(Hero) })
 }
 
 // Mail calls the step HeroMail.
 func (c HeroCalls) Mail(id string, in *Gold) txn.Future[*Hero] {
-	return txn.Call(c.tx, HeroMail(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: HeroConcern, Key: id, Command: "Mail",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+		IsExternal:     true,
+	}), func() *Hero { return new(Hero) })
 }
 
 var index_hero_by_name = column.NewIndex(new(Hero), 0)
@@ -318,33 +390,54 @@ const DiaryConcern = "diary"
 
 // DiaryCreate returns a step that creates in. Its result is the new instance.
 func DiaryCreate(in *Diary) txn.TypedStep[*Diary] {
-	return rkcyimpl.NewStep(DiaryConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Diary { return new(Diary) })
+	return txn.TypedStep[*Diary]{Step: txn.Step{
+		Concern: DiaryConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Diary { return new(Diary) }}
 }
 
 // DiaryRead returns a step that reads the Diary with the given id.
 func DiaryRead(id string) txn.TypedStep[*Diary] {
-	return rkcyimpl.NewStep(DiaryConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Diary { return new(Diary) })
+	return txn.TypedStep[*Diary]{Step: txn.Step{
+		Concern: DiaryConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Diary { return new(Diary) }}
 }
 
 // DiaryUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Diary.
 func DiaryUpdate(in *Diary, paths ...string) txn.TypedStep[*Diary] {
-	return rkcyimpl.NewStep(DiaryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Diary { return new(Diary) })
+	return txn.TypedStep[*Diary]{Step: txn.Step{
+		Concern: DiaryConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Diary { return new(Diary) }}
 }
 
 // DiaryUpsert returns a step that creates in if it does not exist, and is otherwise like DiaryUpdate.
 func DiaryUpsert(in *Diary, paths ...string) txn.TypedStep[*Diary] {
-	return rkcyimpl.NewStep(DiaryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Diary { return new(Diary) })
+	return txn.TypedStep[*Diary]{Step: txn.Step{
+		Concern: DiaryConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Diary { return new(Diary) }}
 }
 
 // DiaryEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func DiaryEnsure(in *Diary) txn.TypedStep[*Diary] {
-	return rkcyimpl.NewStep(DiaryConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Diary { return new(Diary) })
+	return txn.TypedStep[*Diary]{Step: txn.Step{
+		Concern: DiaryConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Diary { return new(Diary) }}
 }
 
 // DiaryDelete returns a step that deletes the Diary with the given id. Its result is the deleted instance.
 func DiaryDelete(id string) txn.TypedStep[*Diary] {
-	return rkcyimpl.NewStep(DiaryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Diary { return new(Diary) })
+	return txn.TypedStep[*Diary]{Step: txn.Step{
+		Concern: DiaryConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Diary { return new(Diary) }}
 }
 
 // DiaryCalls calls the commands of Diary instances within a function.
@@ -361,12 +454,19 @@ func (c DiaryCalls) Trusted() DiaryCalls { return DiaryCalls{rkcyimpl.Trusted(c.
 
 // Create calls the step DiaryCreate.
 func (c DiaryCalls) Create(in *Diary) txn.Future[*Diary] {
-	return txn.Call(c.tx, DiaryCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: DiaryConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Diary { return new(Diary) })
 }
 
 // Read calls the step DiaryRead.
 func (c DiaryCalls) Read(id string) txn.Future[*Diary] {
-	return txn.Call(c.tx, DiaryRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: DiaryConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Diary { return new(Diary) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -382,22 +482,36 @@ func (c DiaryCalls) Edit(id string, change func(*Diary) error) txn.Future[*Diary
 
 // Update calls the step DiaryUpdate.
 func (c DiaryCalls) Update(in *Diary, paths ...string) txn.Future[*Diary] {
-	return txn.Call(c.tx, DiaryUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: DiaryConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Diary { return new(Diary) })
 }
 
 // Upsert calls the step DiaryUpsert.
 func (c DiaryCalls) Upsert(in *Diary, paths ...string) txn.Future[*Diary] {
-	return txn.Call(c.tx, DiaryUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: DiaryConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Diary { return new(Diary) })
 }
 
 // Ensure calls the step DiaryEnsure.
 func (c DiaryCalls) Ensure(in *Diary) txn.Future[*Diary] {
-	return txn.Call(c.tx, DiaryEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: DiaryConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Diary { return new(Diary) })
 }
 
 // Delete calls the step DiaryDelete.
 func (c DiaryCalls) Delete(id string) txn.Future[*Diary] {
-	return txn.Call(c.tx, DiaryDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: DiaryConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Diary { return new(Diary) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Diary; see txn.ScheduleCall.
@@ -483,33 +597,54 @@ const LedgerConcern = "ledger"
 
 // LedgerCreate returns a step that creates in. Its result is the new instance.
 func LedgerCreate(in *Ledger) txn.TypedStep[*Ledger] {
-	return rkcyimpl.NewStep(LedgerConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Ledger { return new(Ledger) })
+	return txn.TypedStep[*Ledger]{Step: txn.Step{
+		Concern: LedgerConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Ledger { return new(Ledger) }}
 }
 
 // LedgerRead returns a step that reads the Ledger with the given id.
 func LedgerRead(id string) txn.TypedStep[*Ledger] {
-	return rkcyimpl.NewStep(LedgerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Ledger { return new(Ledger) })
+	return txn.TypedStep[*Ledger]{Step: txn.Step{
+		Concern: LedgerConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Ledger { return new(Ledger) }}
 }
 
 // LedgerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Ledger.
 func LedgerUpdate(in *Ledger, paths ...string) txn.TypedStep[*Ledger] {
-	return rkcyimpl.NewStep(LedgerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
+	return txn.TypedStep[*Ledger]{Step: txn.Step{
+		Concern: LedgerConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Ledger { return new(Ledger) }}
 }
 
 // LedgerUpsert returns a step that creates in if it does not exist, and is otherwise like LedgerUpdate.
 func LedgerUpsert(in *Ledger, paths ...string) txn.TypedStep[*Ledger] {
-	return rkcyimpl.NewStep(LedgerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
+	return txn.TypedStep[*Ledger]{Step: txn.Step{
+		Concern: LedgerConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Ledger { return new(Ledger) }}
 }
 
 // LedgerEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func LedgerEnsure(in *Ledger) txn.TypedStep[*Ledger] {
-	return rkcyimpl.NewStep(LedgerConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Ledger { return new(Ledger) })
+	return txn.TypedStep[*Ledger]{Step: txn.Step{
+		Concern: LedgerConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Ledger { return new(Ledger) }}
 }
 
 // LedgerDelete returns a step that deletes the Ledger with the given id. Its result is the deleted instance.
 func LedgerDelete(id string) txn.TypedStep[*Ledger] {
-	return rkcyimpl.NewStep(LedgerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Ledger { return new(Ledger) })
+	return txn.TypedStep[*Ledger]{Step: txn.Step{
+		Concern: LedgerConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Ledger { return new(Ledger) }}
 }
 
 // LedgerCalls calls the commands of Ledger instances within a function.
@@ -526,12 +661,19 @@ func (c LedgerCalls) Trusted() LedgerCalls { return LedgerCalls{rkcyimpl.Trusted
 
 // Create calls the step LedgerCreate.
 func (c LedgerCalls) Create(in *Ledger) txn.Future[*Ledger] {
-	return txn.Call(c.tx, LedgerCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: LedgerConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Ledger { return new(Ledger) })
 }
 
 // Read calls the step LedgerRead.
 func (c LedgerCalls) Read(id string) txn.Future[*Ledger] {
-	return txn.Call(c.tx, LedgerRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: LedgerConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Ledger { return new(Ledger) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -547,22 +689,36 @@ func (c LedgerCalls) Edit(id string, change func(*Ledger) error) txn.Future[*Led
 
 // Update calls the step LedgerUpdate.
 func (c LedgerCalls) Update(in *Ledger, paths ...string) txn.Future[*Ledger] {
-	return txn.Call(c.tx, LedgerUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: LedgerConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Ledger { return new(Ledger) })
 }
 
 // Upsert calls the step LedgerUpsert.
 func (c LedgerCalls) Upsert(in *Ledger, paths ...string) txn.Future[*Ledger] {
-	return txn.Call(c.tx, LedgerUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: LedgerConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Ledger { return new(Ledger) })
 }
 
 // Ensure calls the step LedgerEnsure.
 func (c LedgerCalls) Ensure(in *Ledger) txn.Future[*Ledger] {
-	return txn.Call(c.tx, LedgerEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: LedgerConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Ledger { return new(Ledger) })
 }
 
 // Delete calls the step LedgerDelete.
 func (c LedgerCalls) Delete(id string) txn.Future[*Ledger] {
-	return txn.Call(c.tx, LedgerDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: LedgerConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Ledger { return new(Ledger) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Ledger; see txn.ScheduleCall.
@@ -647,33 +803,54 @@ const ClubConcern = "club"
 
 // ClubCreate returns a step that creates in. Its result is the new instance.
 func ClubCreate(in *Club) txn.TypedStep[*Club] {
-	return rkcyimpl.NewStep(ClubConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Club { return new(Club) })
+	return txn.TypedStep[*Club]{Step: txn.Step{
+		Concern: ClubConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Club { return new(Club) }}
 }
 
 // ClubRead returns a step that reads the Club with the given id.
 func ClubRead(id string) txn.TypedStep[*Club] {
-	return rkcyimpl.NewStep(ClubConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Club { return new(Club) })
+	return txn.TypedStep[*Club]{Step: txn.Step{
+		Concern: ClubConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Club { return new(Club) }}
 }
 
 // ClubUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Club.
 func ClubUpdate(in *Club, paths ...string) txn.TypedStep[*Club] {
-	return rkcyimpl.NewStep(ClubConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Club { return new(Club) })
+	return txn.TypedStep[*Club]{Step: txn.Step{
+		Concern: ClubConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Club { return new(Club) }}
 }
 
 // ClubUpsert returns a step that creates in if it does not exist, and is otherwise like ClubUpdate.
 func ClubUpsert(in *Club, paths ...string) txn.TypedStep[*Club] {
-	return rkcyimpl.NewStep(ClubConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Club { return new(Club) })
+	return txn.TypedStep[*Club]{Step: txn.Step{
+		Concern: ClubConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Club { return new(Club) }}
 }
 
 // ClubEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ClubEnsure(in *Club) txn.TypedStep[*Club] {
-	return rkcyimpl.NewStep(ClubConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Club { return new(Club) })
+	return txn.TypedStep[*Club]{Step: txn.Step{
+		Concern: ClubConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Club { return new(Club) }}
 }
 
 // ClubDelete returns a step that deletes the Club with the given id. Its result is the deleted instance.
 func ClubDelete(id string) txn.TypedStep[*Club] {
-	return rkcyimpl.NewStep(ClubConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Club { return new(Club) })
+	return txn.TypedStep[*Club]{Step: txn.Step{
+		Concern: ClubConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Club { return new(Club) }}
 }
 
 // ClubCalls calls the commands of Club instances within a function.
@@ -690,12 +867,19 @@ func (c ClubCalls) Trusted() ClubCalls { return ClubCalls{rkcyimpl.Trusted(c.tx)
 
 // Create calls the step ClubCreate.
 func (c ClubCalls) Create(in *Club) txn.Future[*Club] {
-	return txn.Call(c.tx, ClubCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ClubConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Club { return new(Club) })
 }
 
 // Read calls the step ClubRead.
 func (c ClubCalls) Read(id string) txn.Future[*Club] {
-	return txn.Call(c.tx, ClubRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ClubConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Club { return new(Club) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -711,22 +895,36 @@ func (c ClubCalls) Edit(id string, change func(*Club) error) txn.Future[*Club] {
 
 // Update calls the step ClubUpdate.
 func (c ClubCalls) Update(in *Club, paths ...string) txn.Future[*Club] {
-	return txn.Call(c.tx, ClubUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ClubConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Club { return new(Club) })
 }
 
 // Upsert calls the step ClubUpsert.
 func (c ClubCalls) Upsert(in *Club, paths ...string) txn.Future[*Club] {
-	return txn.Call(c.tx, ClubUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ClubConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Club { return new(Club) })
 }
 
 // Ensure calls the step ClubEnsure.
 func (c ClubCalls) Ensure(in *Club) txn.Future[*Club] {
-	return txn.Call(c.tx, ClubEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ClubConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Club { return new(Club) })
 }
 
 // Delete calls the step ClubDelete.
 func (c ClubCalls) Delete(id string) txn.Future[*Club] {
-	return txn.Call(c.tx, ClubDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ClubConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Club { return new(Club) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Club; see txn.ScheduleCall.
@@ -846,33 +1044,54 @@ func (x *Rank) Key() RankKey {
 
 // RankCreate returns a step that creates in. Its result is the new instance.
 func RankCreate(in *Rank) txn.TypedStep[*Rank] {
-	return rkcyimpl.NewStep(RankConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Rank { return new(Rank) })
+	return txn.TypedStep[*Rank]{Step: txn.Step{
+		Concern: RankConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Rank { return new(Rank) }}
 }
 
 // RankRead returns a step that reads the Rank with the given id.
 func RankRead(id RankKey) txn.TypedStep[*Rank] {
-	return rkcyimpl.NewStep(RankConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Rank { return new(Rank) })
+	return txn.TypedStep[*Rank]{Step: txn.Step{
+		Concern: RankConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Rank { return new(Rank) }}
 }
 
 // RankUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Rank.
 func RankUpdate(in *Rank, paths ...string) txn.TypedStep[*Rank] {
-	return rkcyimpl.NewStep(RankConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Rank { return new(Rank) })
+	return txn.TypedStep[*Rank]{Step: txn.Step{
+		Concern: RankConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Rank { return new(Rank) }}
 }
 
 // RankUpsert returns a step that creates in if it does not exist, and is otherwise like RankUpdate.
 func RankUpsert(in *Rank, paths ...string) txn.TypedStep[*Rank] {
-	return rkcyimpl.NewStep(RankConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Rank { return new(Rank) })
+	return txn.TypedStep[*Rank]{Step: txn.Step{
+		Concern: RankConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Rank { return new(Rank) }}
 }
 
 // RankEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func RankEnsure(in *Rank) txn.TypedStep[*Rank] {
-	return rkcyimpl.NewStep(RankConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Rank { return new(Rank) })
+	return txn.TypedStep[*Rank]{Step: txn.Step{
+		Concern: RankConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Rank { return new(Rank) }}
 }
 
 // RankDelete returns a step that deletes the Rank with the given id. Its result is the deleted instance.
 func RankDelete(id RankKey) txn.TypedStep[*Rank] {
-	return rkcyimpl.NewStep(RankConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Rank { return new(Rank) })
+	return txn.TypedStep[*Rank]{Step: txn.Step{
+		Concern: RankConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Rank { return new(Rank) }}
 }
 
 // RankCalls calls the commands of Rank instances within a function.
@@ -896,12 +1115,19 @@ func (c RankCalls) RequireRole(tenant string, roles ...string) error {
 
 // Create calls the step RankCreate.
 func (c RankCalls) Create(in *Rank) txn.Future[*Rank] {
-	return txn.Call(c.tx, RankCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RankConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Rank { return new(Rank) })
 }
 
 // Read calls the step RankRead.
 func (c RankCalls) Read(id RankKey) txn.Future[*Rank] {
-	return txn.Call(c.tx, RankRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RankConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Rank { return new(Rank) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -917,22 +1143,36 @@ func (c RankCalls) Edit(id RankKey, change func(*Rank) error) txn.Future[*Rank] 
 
 // Update calls the step RankUpdate.
 func (c RankCalls) Update(in *Rank, paths ...string) txn.Future[*Rank] {
-	return txn.Call(c.tx, RankUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RankConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Rank { return new(Rank) })
 }
 
 // Upsert calls the step RankUpsert.
 func (c RankCalls) Upsert(in *Rank, paths ...string) txn.Future[*Rank] {
-	return txn.Call(c.tx, RankUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RankConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Rank { return new(Rank) })
 }
 
 // Ensure calls the step RankEnsure.
 func (c RankCalls) Ensure(in *Rank) txn.Future[*Rank] {
-	return txn.Call(c.tx, RankEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RankConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Rank { return new(Rank) })
 }
 
 // Delete calls the step RankDelete.
 func (c RankCalls) Delete(id RankKey) txn.Future[*Rank] {
-	return txn.Call(c.tx, RankDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RankConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Rank { return new(Rank) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Rank; see txn.ScheduleCall.
@@ -1016,33 +1256,54 @@ const VaultConcern = "vault"
 
 // VaultCreate returns a step that creates in. Its result is the new instance.
 func VaultCreate(in *Vault) txn.TypedStep[*Vault] {
-	return rkcyimpl.NewStep(VaultConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Vault { return new(Vault) })
+	return txn.TypedStep[*Vault]{Step: txn.Step{
+		Concern: VaultConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Vault { return new(Vault) }}
 }
 
 // VaultRead returns a step that reads the Vault with the given id.
 func VaultRead(id string) txn.TypedStep[*Vault] {
-	return rkcyimpl.NewStep(VaultConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Vault { return new(Vault) })
+	return txn.TypedStep[*Vault]{Step: txn.Step{
+		Concern: VaultConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Vault { return new(Vault) }}
 }
 
 // VaultUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Vault.
 func VaultUpdate(in *Vault, paths ...string) txn.TypedStep[*Vault] {
-	return rkcyimpl.NewStep(VaultConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Vault { return new(Vault) })
+	return txn.TypedStep[*Vault]{Step: txn.Step{
+		Concern: VaultConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Vault { return new(Vault) }}
 }
 
 // VaultUpsert returns a step that creates in if it does not exist, and is otherwise like VaultUpdate.
 func VaultUpsert(in *Vault, paths ...string) txn.TypedStep[*Vault] {
-	return rkcyimpl.NewStep(VaultConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Vault { return new(Vault) })
+	return txn.TypedStep[*Vault]{Step: txn.Step{
+		Concern: VaultConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Vault { return new(Vault) }}
 }
 
 // VaultEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func VaultEnsure(in *Vault) txn.TypedStep[*Vault] {
-	return rkcyimpl.NewStep(VaultConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Vault { return new(Vault) })
+	return txn.TypedStep[*Vault]{Step: txn.Step{
+		Concern: VaultConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Vault { return new(Vault) }}
 }
 
 // VaultDelete returns a step that deletes the Vault with the given id. Its result is the deleted instance.
 func VaultDelete(id string) txn.TypedStep[*Vault] {
-	return rkcyimpl.NewStep(VaultConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Vault { return new(Vault) })
+	return txn.TypedStep[*Vault]{Step: txn.Step{
+		Concern: VaultConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Vault { return new(Vault) }}
 }
 
 // VaultCalls calls the commands of Vault instances within a function.
@@ -1059,12 +1320,19 @@ func (c VaultCalls) Trusted() VaultCalls { return VaultCalls{rkcyimpl.Trusted(c.
 
 // Create calls the step VaultCreate.
 func (c VaultCalls) Create(in *Vault) txn.Future[*Vault] {
-	return txn.Call(c.tx, VaultCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: VaultConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Vault { return new(Vault) })
 }
 
 // Read calls the step VaultRead.
 func (c VaultCalls) Read(id string) txn.Future[*Vault] {
-	return txn.Call(c.tx, VaultRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: VaultConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Vault { return new(Vault) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -1080,22 +1348,36 @@ func (c VaultCalls) Edit(id string, change func(*Vault) error) txn.Future[*Vault
 
 // Update calls the step VaultUpdate.
 func (c VaultCalls) Update(in *Vault, paths ...string) txn.Future[*Vault] {
-	return txn.Call(c.tx, VaultUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: VaultConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Vault { return new(Vault) })
 }
 
 // Upsert calls the step VaultUpsert.
 func (c VaultCalls) Upsert(in *Vault, paths ...string) txn.Future[*Vault] {
-	return txn.Call(c.tx, VaultUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: VaultConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Vault { return new(Vault) })
 }
 
 // Ensure calls the step VaultEnsure.
 func (c VaultCalls) Ensure(in *Vault) txn.Future[*Vault] {
-	return txn.Call(c.tx, VaultEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: VaultConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Vault { return new(Vault) })
 }
 
 // Delete calls the step VaultDelete.
 func (c VaultCalls) Delete(id string) txn.Future[*Vault] {
-	return txn.Call(c.tx, VaultDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: VaultConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Vault { return new(Vault) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Vault; see txn.ScheduleCall.
@@ -1209,7 +1491,10 @@ func (*guildEdge) stepReadHero(in *Hero) (none txn.TypedStep[*Hero], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(HeroConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Hero { return new(Hero) }).AsCaller(), nil
+	return txn.TypedStep[*Hero]{Step: txn.Step{
+		Concern: HeroConcern, Key: in.GetId(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Hero { return new(Hero) }}.AsCaller(), nil
 }
 
 func (s *guildEdge) UpdateHero(ctx context.Context, in *UpdateHeroRequest) (*Hero, error) {
@@ -1235,7 +1520,12 @@ func (*guildEdge) stepDeleteHero(in *Hero) (none txn.TypedStep[*Hero], _ error) 
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(HeroConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Hero { return new(Hero) }).AsCaller(), nil
+	return txn.TypedStep[*Hero]{Step: txn.Step{
+		Concern: HeroConcern, Key: in.GetId(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Hero { return new(Hero) }}.AsCaller(), nil
 }
 
 func (s *guildEdge) Spend(ctx context.Context, in *SpendRequest) (*Hero, error) {
@@ -1246,7 +1536,11 @@ func (*guildEdge) stepSpend(in *SpendRequest) (none txn.TypedStep[*Hero], _ erro
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(HeroConcern, in.GetId(), "Spend", v1.Access_ACCESS_WRITE, rkcyimpl.Payload(new(Gold), in), func() *Hero { return new(Hero) }).WithoutCompensation().AsCaller(), nil
+	return txn.TypedStep[*Hero]{Step: txn.Step{
+		Concern: HeroConcern, Key: in.GetId(), Command: "Spend",
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.Payload(new(Gold), in),
+		NoCompensation: true,
+	}, NewResult: func() *Hero { return new(Hero) }}.AsCaller(), nil
 }
 
 // RkcyMethods implements rkcyimpl.Service.

@@ -56,33 +56,54 @@ func (x *Shipment) SetTotalDecimal(d decimal.Decimal) { column.SetDecimal(x, 4, 
 
 // ShipmentCreate returns a step that creates in. Its result is the new instance.
 func ShipmentCreate(in *Shipment) txn.TypedStep[*Shipment] {
-	return rkcyimpl.NewStep(ShipmentConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Shipment { return new(Shipment) })
+	return txn.TypedStep[*Shipment]{Step: txn.Step{
+		Concern: ShipmentConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Shipment { return new(Shipment) }}
 }
 
 // ShipmentRead returns a step that reads the Shipment with the given id.
 func ShipmentRead(id ShipmentKey) txn.TypedStep[*Shipment] {
-	return rkcyimpl.NewStep(ShipmentConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Shipment { return new(Shipment) })
+	return txn.TypedStep[*Shipment]{Step: txn.Step{
+		Concern: ShipmentConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Shipment { return new(Shipment) }}
 }
 
 // ShipmentUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Shipment.
 func ShipmentUpdate(in *Shipment, paths ...string) txn.TypedStep[*Shipment] {
-	return rkcyimpl.NewStep(ShipmentConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Shipment { return new(Shipment) })
+	return txn.TypedStep[*Shipment]{Step: txn.Step{
+		Concern: ShipmentConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Shipment { return new(Shipment) }}
 }
 
 // ShipmentUpsert returns a step that creates in if it does not exist, and is otherwise like ShipmentUpdate.
 func ShipmentUpsert(in *Shipment, paths ...string) txn.TypedStep[*Shipment] {
-	return rkcyimpl.NewStep(ShipmentConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Shipment { return new(Shipment) })
+	return txn.TypedStep[*Shipment]{Step: txn.Step{
+		Concern: ShipmentConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Shipment { return new(Shipment) }}
 }
 
 // ShipmentEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ShipmentEnsure(in *Shipment) txn.TypedStep[*Shipment] {
-	return rkcyimpl.NewStep(ShipmentConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Shipment { return new(Shipment) })
+	return txn.TypedStep[*Shipment]{Step: txn.Step{
+		Concern: ShipmentConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Shipment { return new(Shipment) }}
 }
 
 // ShipmentDelete returns a step that deletes the Shipment with the given id. Its result is the deleted instance.
 func ShipmentDelete(id ShipmentKey) txn.TypedStep[*Shipment] {
-	return rkcyimpl.NewStep(ShipmentConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Shipment { return new(Shipment) })
+	return txn.TypedStep[*Shipment]{Step: txn.Step{
+		Concern: ShipmentConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Shipment { return new(Shipment) }}
 }
 
 // ShipmentCalls calls the commands of Shipment instances within a function.
@@ -99,12 +120,19 @@ func (c ShipmentCalls) Trusted() ShipmentCalls { return ShipmentCalls{rkcyimpl.T
 
 // Create calls the step ShipmentCreate.
 func (c ShipmentCalls) Create(in *Shipment) txn.Future[*Shipment] {
-	return txn.Call(c.tx, ShipmentCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ShipmentConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Shipment { return new(Shipment) })
 }
 
 // Read calls the step ShipmentRead.
 func (c ShipmentCalls) Read(id ShipmentKey) txn.Future[*Shipment] {
-	return txn.Call(c.tx, ShipmentRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ShipmentConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Shipment { return new(Shipment) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -120,22 +148,36 @@ func (c ShipmentCalls) Edit(id ShipmentKey, change func(*Shipment) error) txn.Fu
 
 // Update calls the step ShipmentUpdate.
 func (c ShipmentCalls) Update(in *Shipment, paths ...string) txn.Future[*Shipment] {
-	return txn.Call(c.tx, ShipmentUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ShipmentConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Shipment { return new(Shipment) })
 }
 
 // Upsert calls the step ShipmentUpsert.
 func (c ShipmentCalls) Upsert(in *Shipment, paths ...string) txn.Future[*Shipment] {
-	return txn.Call(c.tx, ShipmentUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ShipmentConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Shipment { return new(Shipment) })
 }
 
 // Ensure calls the step ShipmentEnsure.
 func (c ShipmentCalls) Ensure(in *Shipment) txn.Future[*Shipment] {
-	return txn.Call(c.tx, ShipmentEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ShipmentConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Shipment { return new(Shipment) })
 }
 
 // Delete calls the step ShipmentDelete.
 func (c ShipmentCalls) Delete(id ShipmentKey) txn.Future[*Shipment] {
-	return txn.Call(c.tx, ShipmentDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ShipmentConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Shipment { return new(Shipment) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Shipment; see txn.ScheduleCall.
@@ -154,7 +196,10 @@ var index_shipment_by_customer = column.NewIndex(new(Shipment), 0)
 func (c ShipmentCalls) ByCustomer(sWId int32, customer string) concern.Range[ShipmentKey, *Shipment, int64] {
 	return rkcyimpl.NewRange[int64](c.tx, rkcyimpl.Source[ShipmentKey, *Shipment]{
 		Concern: ShipmentConcern, Index: "shipment_by_customer", Read: func(key string) txn.TypedStep[*Shipment] {
-			return rkcyimpl.NewStep(ShipmentConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Shipment { return new(Shipment) })
+			return txn.TypedStep[*Shipment]{Step: txn.Step{
+				Concern: ShipmentConcern, Key: key, Command: txn.CommandRead,
+				Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+			}, NewResult: func() *Shipment { return new(Shipment) }}
 		}, KeyOf: (*Shipment).GetId, Sorter: index_shipment_by_customer, Parse: ParseShipmentKey,
 	}, index_shipment_by_customer.ValueOf(sWId, customer))
 }
@@ -166,7 +211,10 @@ var index_shipment_by_carrier = column.NewIndex(new(Shipment), 1)
 func (c ShipmentCalls) ByCarrier(carrier *int32) concern.Range[ShipmentKey, *Shipment, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[ShipmentKey, *Shipment]{
 		Concern: ShipmentConcern, Index: "shipment_by_carrier", Read: func(key string) txn.TypedStep[*Shipment] {
-			return rkcyimpl.NewStep(ShipmentConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Shipment { return new(Shipment) })
+			return txn.TypedStep[*Shipment]{Step: txn.Step{
+				Concern: ShipmentConcern, Key: key, Command: txn.CommandRead,
+				Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+			}, NewResult: func() *Shipment { return new(Shipment) }}
 		}, KeyOf: (*Shipment).GetId, Sorter: index_shipment_by_carrier, Parse: ParseShipmentKey,
 	}, index_shipment_by_carrier.ValueOf(carrier))
 }
@@ -178,7 +226,10 @@ var index_shipment_unsent = column.NewIndex(new(Shipment), 2)
 func (c ShipmentCalls) Unsent(sWId int32) concern.Range[ShipmentKey, *Shipment, int64] {
 	return rkcyimpl.NewRange[int64](c.tx, rkcyimpl.Source[ShipmentKey, *Shipment]{
 		Concern: ShipmentConcern, Index: "shipment_unsent", Read: func(key string) txn.TypedStep[*Shipment] {
-			return rkcyimpl.NewStep(ShipmentConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Shipment { return new(Shipment) })
+			return txn.TypedStep[*Shipment]{Step: txn.Step{
+				Concern: ShipmentConcern, Key: key, Command: txn.CommandRead,
+				Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+			}, NewResult: func() *Shipment { return new(Shipment) }}
 		}, KeyOf: (*Shipment).GetId, Sorter: index_shipment_unsent, Parse: ParseShipmentKey,
 	}, index_shipment_unsent.ValueOf(sWId))
 }
@@ -268,33 +319,54 @@ const TicketConcern = "ticket"
 
 // TicketCreate returns a step that creates in. Its result is the new instance.
 func TicketCreate(in *Ticket) txn.TypedStep[*Ticket] {
-	return rkcyimpl.NewStep(TicketConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Ticket { return new(Ticket) })
+	return txn.TypedStep[*Ticket]{Step: txn.Step{
+		Concern: TicketConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Ticket { return new(Ticket) }}
 }
 
 // TicketRead returns a step that reads the Ticket with the given id.
 func TicketRead(id string) txn.TypedStep[*Ticket] {
-	return rkcyimpl.NewStep(TicketConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Ticket { return new(Ticket) })
+	return txn.TypedStep[*Ticket]{Step: txn.Step{
+		Concern: TicketConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Ticket { return new(Ticket) }}
 }
 
 // TicketUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Ticket.
 func TicketUpdate(in *Ticket, paths ...string) txn.TypedStep[*Ticket] {
-	return rkcyimpl.NewStep(TicketConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ticket { return new(Ticket) })
+	return txn.TypedStep[*Ticket]{Step: txn.Step{
+		Concern: TicketConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Ticket { return new(Ticket) }}
 }
 
 // TicketUpsert returns a step that creates in if it does not exist, and is otherwise like TicketUpdate.
 func TicketUpsert(in *Ticket, paths ...string) txn.TypedStep[*Ticket] {
-	return rkcyimpl.NewStep(TicketConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ticket { return new(Ticket) })
+	return txn.TypedStep[*Ticket]{Step: txn.Step{
+		Concern: TicketConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Ticket { return new(Ticket) }}
 }
 
 // TicketEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func TicketEnsure(in *Ticket) txn.TypedStep[*Ticket] {
-	return rkcyimpl.NewStep(TicketConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Ticket { return new(Ticket) })
+	return txn.TypedStep[*Ticket]{Step: txn.Step{
+		Concern: TicketConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Ticket { return new(Ticket) }}
 }
 
 // TicketDelete returns a step that deletes the Ticket with the given id. Its result is the deleted instance.
 func TicketDelete(id string) txn.TypedStep[*Ticket] {
-	return rkcyimpl.NewStep(TicketConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Ticket { return new(Ticket) })
+	return txn.TypedStep[*Ticket]{Step: txn.Step{
+		Concern: TicketConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Ticket { return new(Ticket) }}
 }
 
 // TicketCalls calls the commands of Ticket instances within a function.
@@ -311,12 +383,19 @@ func (c TicketCalls) Trusted() TicketCalls { return TicketCalls{rkcyimpl.Trusted
 
 // Create calls the step TicketCreate.
 func (c TicketCalls) Create(in *Ticket) txn.Future[*Ticket] {
-	return txn.Call(c.tx, TicketCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TicketConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Ticket { return new(Ticket) })
 }
 
 // Read calls the step TicketRead.
 func (c TicketCalls) Read(id string) txn.Future[*Ticket] {
-	return txn.Call(c.tx, TicketRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TicketConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Ticket { return new(Ticket) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -332,22 +411,36 @@ func (c TicketCalls) Edit(id string, change func(*Ticket) error) txn.Future[*Tic
 
 // Update calls the step TicketUpdate.
 func (c TicketCalls) Update(in *Ticket, paths ...string) txn.Future[*Ticket] {
-	return txn.Call(c.tx, TicketUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TicketConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Ticket { return new(Ticket) })
 }
 
 // Upsert calls the step TicketUpsert.
 func (c TicketCalls) Upsert(in *Ticket, paths ...string) txn.Future[*Ticket] {
-	return txn.Call(c.tx, TicketUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TicketConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Ticket { return new(Ticket) })
 }
 
 // Ensure calls the step TicketEnsure.
 func (c TicketCalls) Ensure(in *Ticket) txn.Future[*Ticket] {
-	return txn.Call(c.tx, TicketEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TicketConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Ticket { return new(Ticket) })
 }
 
 // Delete calls the step TicketDelete.
 func (c TicketCalls) Delete(id string) txn.Future[*Ticket] {
-	return txn.Call(c.tx, TicketDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TicketConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Ticket { return new(Ticket) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Ticket; see txn.ScheduleCall.

@@ -19,33 +19,54 @@ const EverythingConcern = "everything"
 
 // EverythingCreate returns a step that creates in. Its result is the new instance.
 func EverythingCreate(in *Everything) txn.TypedStep[*Everything] {
-	return rkcyimpl.NewStep(EverythingConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Everything { return new(Everything) })
+	return txn.TypedStep[*Everything]{Step: txn.Step{
+		Concern: EverythingConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Everything { return new(Everything) }}
 }
 
 // EverythingRead returns a step that reads the Everything with the given id.
 func EverythingRead(id string) txn.TypedStep[*Everything] {
-	return rkcyimpl.NewStep(EverythingConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Everything { return new(Everything) })
+	return txn.TypedStep[*Everything]{Step: txn.Step{
+		Concern: EverythingConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Everything { return new(Everything) }}
 }
 
 // EverythingUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Everything.
 func EverythingUpdate(in *Everything, paths ...string) txn.TypedStep[*Everything] {
-	return rkcyimpl.NewStep(EverythingConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Everything { return new(Everything) })
+	return txn.TypedStep[*Everything]{Step: txn.Step{
+		Concern: EverythingConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Everything { return new(Everything) }}
 }
 
 // EverythingUpsert returns a step that creates in if it does not exist, and is otherwise like EverythingUpdate.
 func EverythingUpsert(in *Everything, paths ...string) txn.TypedStep[*Everything] {
-	return rkcyimpl.NewStep(EverythingConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Everything { return new(Everything) })
+	return txn.TypedStep[*Everything]{Step: txn.Step{
+		Concern: EverythingConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Everything { return new(Everything) }}
 }
 
 // EverythingEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func EverythingEnsure(in *Everything) txn.TypedStep[*Everything] {
-	return rkcyimpl.NewStep(EverythingConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Everything { return new(Everything) })
+	return txn.TypedStep[*Everything]{Step: txn.Step{
+		Concern: EverythingConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Everything { return new(Everything) }}
 }
 
 // EverythingDelete returns a step that deletes the Everything with the given id. Its result is the deleted instance.
 func EverythingDelete(id string) txn.TypedStep[*Everything] {
-	return rkcyimpl.NewStep(EverythingConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Everything { return new(Everything) })
+	return txn.TypedStep[*Everything]{Step: txn.Step{
+		Concern: EverythingConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Everything { return new(Everything) }}
 }
 
 // EverythingCalls calls the commands of Everything instances within a function.
@@ -62,12 +83,19 @@ func (c EverythingCalls) Trusted() EverythingCalls { return EverythingCalls{rkcy
 
 // Create calls the step EverythingCreate.
 func (c EverythingCalls) Create(in *Everything) txn.Future[*Everything] {
-	return txn.Call(c.tx, EverythingCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EverythingConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Everything { return new(Everything) })
 }
 
 // Read calls the step EverythingRead.
 func (c EverythingCalls) Read(id string) txn.Future[*Everything] {
-	return txn.Call(c.tx, EverythingRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EverythingConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Everything { return new(Everything) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -83,22 +111,36 @@ func (c EverythingCalls) Edit(id string, change func(*Everything) error) txn.Fut
 
 // Update calls the step EverythingUpdate.
 func (c EverythingCalls) Update(in *Everything, paths ...string) txn.Future[*Everything] {
-	return txn.Call(c.tx, EverythingUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EverythingConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Everything { return new(Everything) })
 }
 
 // Upsert calls the step EverythingUpsert.
 func (c EverythingCalls) Upsert(in *Everything, paths ...string) txn.Future[*Everything] {
-	return txn.Call(c.tx, EverythingUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EverythingConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Everything { return new(Everything) })
 }
 
 // Ensure calls the step EverythingEnsure.
 func (c EverythingCalls) Ensure(in *Everything) txn.Future[*Everything] {
-	return txn.Call(c.tx, EverythingEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EverythingConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Everything { return new(Everything) })
 }
 
 // Delete calls the step EverythingDelete.
 func (c EverythingCalls) Delete(id string) txn.Future[*Everything] {
-	return txn.Call(c.tx, EverythingDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EverythingConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Everything { return new(Everything) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Everything; see txn.ScheduleCall.
@@ -208,33 +250,54 @@ const IndexedConcern = "indexed"
 
 // IndexedCreate returns a step that creates in. Its result is the new instance.
 func IndexedCreate(in *Indexed) txn.TypedStep[*Indexed] {
-	return rkcyimpl.NewStep(IndexedConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Indexed { return new(Indexed) })
+	return txn.TypedStep[*Indexed]{Step: txn.Step{
+		Concern: IndexedConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Indexed { return new(Indexed) }}
 }
 
 // IndexedRead returns a step that reads the Indexed with the given id.
 func IndexedRead(id string) txn.TypedStep[*Indexed] {
-	return rkcyimpl.NewStep(IndexedConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Indexed { return new(Indexed) })
+	return txn.TypedStep[*Indexed]{Step: txn.Step{
+		Concern: IndexedConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Indexed { return new(Indexed) }}
 }
 
 // IndexedUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Indexed.
 func IndexedUpdate(in *Indexed, paths ...string) txn.TypedStep[*Indexed] {
-	return rkcyimpl.NewStep(IndexedConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Indexed { return new(Indexed) })
+	return txn.TypedStep[*Indexed]{Step: txn.Step{
+		Concern: IndexedConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Indexed { return new(Indexed) }}
 }
 
 // IndexedUpsert returns a step that creates in if it does not exist, and is otherwise like IndexedUpdate.
 func IndexedUpsert(in *Indexed, paths ...string) txn.TypedStep[*Indexed] {
-	return rkcyimpl.NewStep(IndexedConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Indexed { return new(Indexed) })
+	return txn.TypedStep[*Indexed]{Step: txn.Step{
+		Concern: IndexedConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Indexed { return new(Indexed) }}
 }
 
 // IndexedEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func IndexedEnsure(in *Indexed) txn.TypedStep[*Indexed] {
-	return rkcyimpl.NewStep(IndexedConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Indexed { return new(Indexed) })
+	return txn.TypedStep[*Indexed]{Step: txn.Step{
+		Concern: IndexedConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Indexed { return new(Indexed) }}
 }
 
 // IndexedDelete returns a step that deletes the Indexed with the given id. Its result is the deleted instance.
 func IndexedDelete(id string) txn.TypedStep[*Indexed] {
-	return rkcyimpl.NewStep(IndexedConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Indexed { return new(Indexed) })
+	return txn.TypedStep[*Indexed]{Step: txn.Step{
+		Concern: IndexedConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Indexed { return new(Indexed) }}
 }
 
 // IndexedCalls calls the commands of Indexed instances within a function.
@@ -251,12 +314,19 @@ func (c IndexedCalls) Trusted() IndexedCalls { return IndexedCalls{rkcyimpl.Trus
 
 // Create calls the step IndexedCreate.
 func (c IndexedCalls) Create(in *Indexed) txn.Future[*Indexed] {
-	return txn.Call(c.tx, IndexedCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: IndexedConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Indexed { return new(Indexed) })
 }
 
 // Read calls the step IndexedRead.
 func (c IndexedCalls) Read(id string) txn.Future[*Indexed] {
-	return txn.Call(c.tx, IndexedRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: IndexedConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Indexed { return new(Indexed) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -272,22 +342,36 @@ func (c IndexedCalls) Edit(id string, change func(*Indexed) error) txn.Future[*I
 
 // Update calls the step IndexedUpdate.
 func (c IndexedCalls) Update(in *Indexed, paths ...string) txn.Future[*Indexed] {
-	return txn.Call(c.tx, IndexedUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: IndexedConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Indexed { return new(Indexed) })
 }
 
 // Upsert calls the step IndexedUpsert.
 func (c IndexedCalls) Upsert(in *Indexed, paths ...string) txn.Future[*Indexed] {
-	return txn.Call(c.tx, IndexedUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: IndexedConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Indexed { return new(Indexed) })
 }
 
 // Ensure calls the step IndexedEnsure.
 func (c IndexedCalls) Ensure(in *Indexed) txn.Future[*Indexed] {
-	return txn.Call(c.tx, IndexedEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: IndexedConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Indexed { return new(Indexed) })
 }
 
 // Delete calls the step IndexedDelete.
 func (c IndexedCalls) Delete(id string) txn.Future[*Indexed] {
-	return txn.Call(c.tx, IndexedDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: IndexedConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Indexed { return new(Indexed) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Indexed; see txn.ScheduleCall.

@@ -19,33 +19,54 @@ const TreeConcern = "tree"
 
 // TreeCreate returns a step that creates in. Its result is the new instance.
 func TreeCreate(in *Tree) txn.TypedStep[*Tree] {
-	return rkcyimpl.NewStep(TreeConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Tree { return new(Tree) })
+	return txn.TypedStep[*Tree]{Step: txn.Step{
+		Concern: TreeConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Tree { return new(Tree) }}
 }
 
 // TreeRead returns a step that reads the Tree with the given id.
 func TreeRead(id string) txn.TypedStep[*Tree] {
-	return rkcyimpl.NewStep(TreeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Tree { return new(Tree) })
+	return txn.TypedStep[*Tree]{Step: txn.Step{
+		Concern: TreeConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Tree { return new(Tree) }}
 }
 
 // TreeUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Tree.
 func TreeUpdate(in *Tree, paths ...string) txn.TypedStep[*Tree] {
-	return rkcyimpl.NewStep(TreeConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Tree { return new(Tree) })
+	return txn.TypedStep[*Tree]{Step: txn.Step{
+		Concern: TreeConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Tree { return new(Tree) }}
 }
 
 // TreeUpsert returns a step that creates in if it does not exist, and is otherwise like TreeUpdate.
 func TreeUpsert(in *Tree, paths ...string) txn.TypedStep[*Tree] {
-	return rkcyimpl.NewStep(TreeConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Tree { return new(Tree) })
+	return txn.TypedStep[*Tree]{Step: txn.Step{
+		Concern: TreeConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Tree { return new(Tree) }}
 }
 
 // TreeEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func TreeEnsure(in *Tree) txn.TypedStep[*Tree] {
-	return rkcyimpl.NewStep(TreeConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Tree { return new(Tree) })
+	return txn.TypedStep[*Tree]{Step: txn.Step{
+		Concern: TreeConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Tree { return new(Tree) }}
 }
 
 // TreeDelete returns a step that deletes the Tree with the given id. Its result is the deleted instance.
 func TreeDelete(id string) txn.TypedStep[*Tree] {
-	return rkcyimpl.NewStep(TreeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Tree { return new(Tree) })
+	return txn.TypedStep[*Tree]{Step: txn.Step{
+		Concern: TreeConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Tree { return new(Tree) }}
 }
 
 // TreeCalls calls the commands of Tree instances within a function.
@@ -62,12 +83,19 @@ func (c TreeCalls) Trusted() TreeCalls { return TreeCalls{rkcyimpl.Trusted(c.tx)
 
 // Create calls the step TreeCreate.
 func (c TreeCalls) Create(in *Tree) txn.Future[*Tree] {
-	return txn.Call(c.tx, TreeCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TreeConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Tree { return new(Tree) })
 }
 
 // Read calls the step TreeRead.
 func (c TreeCalls) Read(id string) txn.Future[*Tree] {
-	return txn.Call(c.tx, TreeRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TreeConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Tree { return new(Tree) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -83,22 +111,36 @@ func (c TreeCalls) Edit(id string, change func(*Tree) error) txn.Future[*Tree] {
 
 // Update calls the step TreeUpdate.
 func (c TreeCalls) Update(in *Tree, paths ...string) txn.Future[*Tree] {
-	return txn.Call(c.tx, TreeUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TreeConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Tree { return new(Tree) })
 }
 
 // Upsert calls the step TreeUpsert.
 func (c TreeCalls) Upsert(in *Tree, paths ...string) txn.Future[*Tree] {
-	return txn.Call(c.tx, TreeUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TreeConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Tree { return new(Tree) })
 }
 
 // Ensure calls the step TreeEnsure.
 func (c TreeCalls) Ensure(in *Tree) txn.Future[*Tree] {
-	return txn.Call(c.tx, TreeEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TreeConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Tree { return new(Tree) })
 }
 
 // Delete calls the step TreeDelete.
 func (c TreeCalls) Delete(id string) txn.Future[*Tree] {
-	return txn.Call(c.tx, TreeDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TreeConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Tree { return new(Tree) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Tree; see txn.ScheduleCall.

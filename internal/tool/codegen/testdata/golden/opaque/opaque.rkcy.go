@@ -17,33 +17,54 @@ const ViolinConcern = "violin"
 
 // ViolinCreate returns a step that creates in. Its result is the new instance.
 func ViolinCreate(in *Violin) txn.TypedStep[*Violin] {
-	return rkcyimpl.NewStep(ViolinConcern, in.GetString(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Violin { return new(Violin) })
+	return txn.TypedStep[*Violin]{Step: txn.Step{
+		Concern: ViolinConcern, Key: in.GetString(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Violin { return new(Violin) }}
 }
 
 // ViolinRead returns a step that reads the Violin with the given string.
 func ViolinRead(id string) txn.TypedStep[*Violin] {
-	return rkcyimpl.NewStep(ViolinConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Violin { return new(Violin) })
+	return txn.TypedStep[*Violin]{Step: txn.Step{
+		Concern: ViolinConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Violin { return new(Violin) }}
 }
 
 // ViolinUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Violin.
 func ViolinUpdate(in *Violin, paths ...string) txn.TypedStep[*Violin] {
-	return rkcyimpl.NewStep(ViolinConcern, in.GetString(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Violin { return new(Violin) })
+	return txn.TypedStep[*Violin]{Step: txn.Step{
+		Concern: ViolinConcern, Key: in.GetString(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Violin { return new(Violin) }}
 }
 
 // ViolinUpsert returns a step that creates in if it does not exist, and is otherwise like ViolinUpdate.
 func ViolinUpsert(in *Violin, paths ...string) txn.TypedStep[*Violin] {
-	return rkcyimpl.NewStep(ViolinConcern, in.GetString(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Violin { return new(Violin) })
+	return txn.TypedStep[*Violin]{Step: txn.Step{
+		Concern: ViolinConcern, Key: in.GetString(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Violin { return new(Violin) }}
 }
 
 // ViolinEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ViolinEnsure(in *Violin) txn.TypedStep[*Violin] {
-	return rkcyimpl.NewStep(ViolinConcern, in.GetString(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Violin { return new(Violin) })
+	return txn.TypedStep[*Violin]{Step: txn.Step{
+		Concern: ViolinConcern, Key: in.GetString(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Violin { return new(Violin) }}
 }
 
 // ViolinDelete returns a step that deletes the Violin with the given string. Its result is the deleted instance.
 func ViolinDelete(id string) txn.TypedStep[*Violin] {
-	return rkcyimpl.NewStep(ViolinConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Violin { return new(Violin) })
+	return txn.TypedStep[*Violin]{Step: txn.Step{
+		Concern: ViolinConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Violin { return new(Violin) }}
 }
 
 // ViolinCalls calls the commands of Violin instances within a function.
@@ -60,12 +81,19 @@ func (c ViolinCalls) Trusted() ViolinCalls { return ViolinCalls{rkcyimpl.Trusted
 
 // Create calls the step ViolinCreate.
 func (c ViolinCalls) Create(in *Violin) txn.Future[*Violin] {
-	return txn.Call(c.tx, ViolinCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ViolinConcern, Key: in.GetString(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Violin { return new(Violin) })
 }
 
 // Read calls the step ViolinRead.
 func (c ViolinCalls) Read(id string) txn.Future[*Violin] {
-	return txn.Call(c.tx, ViolinRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ViolinConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Violin { return new(Violin) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -81,22 +109,36 @@ func (c ViolinCalls) Edit(id string, change func(*Violin) error) txn.Future[*Vio
 
 // Update calls the step ViolinUpdate.
 func (c ViolinCalls) Update(in *Violin, paths ...string) txn.Future[*Violin] {
-	return txn.Call(c.tx, ViolinUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ViolinConcern, Key: in.GetString(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Violin { return new(Violin) })
 }
 
 // Upsert calls the step ViolinUpsert.
 func (c ViolinCalls) Upsert(in *Violin, paths ...string) txn.Future[*Violin] {
-	return txn.Call(c.tx, ViolinUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ViolinConcern, Key: in.GetString(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Violin { return new(Violin) })
 }
 
 // Ensure calls the step ViolinEnsure.
 func (c ViolinCalls) Ensure(in *Violin) txn.Future[*Violin] {
-	return txn.Call(c.tx, ViolinEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ViolinConcern, Key: in.GetString(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Violin { return new(Violin) })
 }
 
 // Delete calls the step ViolinDelete.
 func (c ViolinCalls) Delete(id string) txn.Future[*Violin] {
-	return txn.Call(c.tx, ViolinDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ViolinConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Violin { return new(Violin) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Violin; see txn.ScheduleCall.

@@ -21,33 +21,54 @@ const WalletConcern = "wallet"
 
 // WalletCreate returns a step that creates in. Its result is the new instance.
 func WalletCreate(in *Wallet) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, in.GetWalletId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: in.GetWalletId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletRead returns a step that reads the Wallet with the given wallet_id.
 func WalletRead(id string) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Wallet.
 func WalletUpdate(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, in.GetWalletId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: in.GetWalletId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletUpsert returns a step that creates in if it does not exist, and is otherwise like WalletUpdate.
 func WalletUpsert(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, in.GetWalletId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: in.GetWalletId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func WalletEnsure(in *Wallet) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, in.GetWalletId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: in.GetWalletId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletDelete returns a step that deletes the Wallet with the given wallet_id. Its result is the deleted instance.
 func WalletDelete(id string) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletDeposit returns a step that runs Deposit on the Wallet with the given wallet_id.
@@ -56,17 +77,26 @@ func WalletDelete(id string) txn.TypedStep[*Wallet] {
 //
 // Never refused.
 func WalletDeposit(id string, in *Amount) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, id, "Deposit", v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: id, Command: "Deposit",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletTakeOut returns a step that runs TakeOut on the Wallet with the given wallet_id.
 func WalletTakeOut(id string, in *Amount) txn.TypedStep[*Amount] {
-	return rkcyimpl.NewStep(WalletConcern, id, "take_out", v1.Access_ACCESS_WRITE, in, func() *Amount { return new(Amount) })
+	return txn.TypedStep[*Amount]{Step: txn.Step{
+		Concern: WalletConcern, Key: id, Command: "take_out",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Amount { return new(Amount) }}
 }
 
 // WalletClose returns a step that runs Close on the Wallet with the given wallet_id.
 func WalletClose(id string, in *Amount) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, id, "Close", v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: id, Command: "Close",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletCalls calls the commands of Wallet instances within a function.
@@ -83,12 +113,19 @@ func (c WalletCalls) Trusted() WalletCalls { return WalletCalls{rkcyimpl.Trusted
 
 // Create calls the step WalletCreate.
 func (c WalletCalls) Create(in *Wallet) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: in.GetWalletId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // Read calls the step WalletRead.
 func (c WalletCalls) Read(id string) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -104,22 +141,36 @@ func (c WalletCalls) Edit(id string, change func(*Wallet) error) txn.Future[*Wal
 
 // Update calls the step WalletUpdate.
 func (c WalletCalls) Update(in *Wallet, paths ...string) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: in.GetWalletId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // Upsert calls the step WalletUpsert.
 func (c WalletCalls) Upsert(in *Wallet, paths ...string) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: in.GetWalletId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // Ensure calls the step WalletEnsure.
 func (c WalletCalls) Ensure(in *Wallet) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: in.GetWalletId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // Delete calls the step WalletDelete.
 func (c WalletCalls) Delete(id string) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Wallet; see txn.ScheduleCall.
@@ -138,17 +189,26 @@ func (c WalletCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 //
 // Never refused.
 func (c WalletCalls) Deposit(id string, in *Amount) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletDeposit(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: id, Command: "Deposit",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // TakeOut calls the step WalletTakeOut.
 func (c WalletCalls) TakeOut(id string, in *Amount) txn.Future[*Amount] {
-	return txn.Call(c.tx, WalletTakeOut(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: id, Command: "take_out",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Amount { return new(Amount) })
 }
 
 // Close calls the step WalletClose.
 func (c WalletCalls) Close(id string, in *Amount) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletClose(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: id, Command: "Close",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // WalletHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -261,33 +321,54 @@ const HTTPLog2EntryConcern = "http_log2_entry"
 
 // HTTPLog2EntryCreate returns a step that creates in. Its result is the new instance.
 func HTTPLog2EntryCreate(in *HTTPLog2Entry) txn.TypedStep[*HTTPLog2Entry] {
-	return rkcyimpl.NewStep(HTTPLog2EntryConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
+	return txn.TypedStep[*HTTPLog2Entry]{Step: txn.Step{
+		Concern: HTTPLog2EntryConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *HTTPLog2Entry { return new(HTTPLog2Entry) }}
 }
 
 // HTTPLog2EntryRead returns a step that reads the HTTPLog2Entry with the given id.
 func HTTPLog2EntryRead(id string) txn.TypedStep[*HTTPLog2Entry] {
-	return rkcyimpl.NewStep(HTTPLog2EntryConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
+	return txn.TypedStep[*HTTPLog2Entry]{Step: txn.Step{
+		Concern: HTTPLog2EntryConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *HTTPLog2Entry { return new(HTTPLog2Entry) }}
 }
 
 // HTTPLog2EntryUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated HTTPLog2Entry.
 func HTTPLog2EntryUpdate(in *HTTPLog2Entry, paths ...string) txn.TypedStep[*HTTPLog2Entry] {
-	return rkcyimpl.NewStep(HTTPLog2EntryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
+	return txn.TypedStep[*HTTPLog2Entry]{Step: txn.Step{
+		Concern: HTTPLog2EntryConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *HTTPLog2Entry { return new(HTTPLog2Entry) }}
 }
 
 // HTTPLog2EntryUpsert returns a step that creates in if it does not exist, and is otherwise like HTTPLog2EntryUpdate.
 func HTTPLog2EntryUpsert(in *HTTPLog2Entry, paths ...string) txn.TypedStep[*HTTPLog2Entry] {
-	return rkcyimpl.NewStep(HTTPLog2EntryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
+	return txn.TypedStep[*HTTPLog2Entry]{Step: txn.Step{
+		Concern: HTTPLog2EntryConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *HTTPLog2Entry { return new(HTTPLog2Entry) }}
 }
 
 // HTTPLog2EntryEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func HTTPLog2EntryEnsure(in *HTTPLog2Entry) txn.TypedStep[*HTTPLog2Entry] {
-	return rkcyimpl.NewStep(HTTPLog2EntryConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
+	return txn.TypedStep[*HTTPLog2Entry]{Step: txn.Step{
+		Concern: HTTPLog2EntryConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *HTTPLog2Entry { return new(HTTPLog2Entry) }}
 }
 
 // HTTPLog2EntryDelete returns a step that deletes the HTTPLog2Entry with the given id. Its result is the deleted instance.
 func HTTPLog2EntryDelete(id string) txn.TypedStep[*HTTPLog2Entry] {
-	return rkcyimpl.NewStep(HTTPLog2EntryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
+	return txn.TypedStep[*HTTPLog2Entry]{Step: txn.Step{
+		Concern: HTTPLog2EntryConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *HTTPLog2Entry { return new(HTTPLog2Entry) }}
 }
 
 // HTTPLog2EntryCalls calls the commands of HTTPLog2Entry instances within a function.
@@ -308,12 +389,19 @@ func (c HTTPLog2EntryCalls) Trusted() HTTPLog2EntryCalls {
 
 // Create calls the step HTTPLog2EntryCreate.
 func (c HTTPLog2EntryCalls) Create(in *HTTPLog2Entry) txn.Future[*HTTPLog2Entry] {
-	return txn.Call(c.tx, HTTPLog2EntryCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: HTTPLog2EntryConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
 }
 
 // Read calls the step HTTPLog2EntryRead.
 func (c HTTPLog2EntryCalls) Read(id string) txn.Future[*HTTPLog2Entry] {
-	return txn.Call(c.tx, HTTPLog2EntryRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: HTTPLog2EntryConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -329,22 +417,36 @@ func (c HTTPLog2EntryCalls) Edit(id string, change func(*HTTPLog2Entry) error) t
 
 // Update calls the step HTTPLog2EntryUpdate.
 func (c HTTPLog2EntryCalls) Update(in *HTTPLog2Entry, paths ...string) txn.Future[*HTTPLog2Entry] {
-	return txn.Call(c.tx, HTTPLog2EntryUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: HTTPLog2EntryConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
 }
 
 // Upsert calls the step HTTPLog2EntryUpsert.
 func (c HTTPLog2EntryCalls) Upsert(in *HTTPLog2Entry, paths ...string) txn.Future[*HTTPLog2Entry] {
-	return txn.Call(c.tx, HTTPLog2EntryUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: HTTPLog2EntryConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
 }
 
 // Ensure calls the step HTTPLog2EntryEnsure.
 func (c HTTPLog2EntryCalls) Ensure(in *HTTPLog2Entry) txn.Future[*HTTPLog2Entry] {
-	return txn.Call(c.tx, HTTPLog2EntryEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: HTTPLog2EntryConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
 }
 
 // Delete calls the step HTTPLog2EntryDelete.
 func (c HTTPLog2EntryCalls) Delete(id string) txn.Future[*HTTPLog2Entry] {
-	return txn.Call(c.tx, HTTPLog2EntryDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: HTTPLog2EntryConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given HTTPLog2Entry; see txn.ScheduleCall.

@@ -17,50 +17,80 @@ const ShelfConcern = "shelf"
 
 // ShelfCreate returns a step that creates in. Its result is the new instance.
 func ShelfCreate(in *Shelf) txn.TypedStep[*Shelf] {
-	return rkcyimpl.NewStep(ShelfConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Shelf { return new(Shelf) })
+	return txn.TypedStep[*Shelf]{Step: txn.Step{
+		Concern: ShelfConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Shelf { return new(Shelf) }}
 }
 
 // ShelfRead returns a step that reads the Shelf with the given id.
 func ShelfRead(id string) txn.TypedStep[*Shelf] {
-	return rkcyimpl.NewStep(ShelfConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Shelf { return new(Shelf) })
+	return txn.TypedStep[*Shelf]{Step: txn.Step{
+		Concern: ShelfConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Shelf { return new(Shelf) }}
 }
 
 // ShelfUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Shelf.
 func ShelfUpdate(in *Shelf, paths ...string) txn.TypedStep[*Shelf] {
-	return rkcyimpl.NewStep(ShelfConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Shelf { return new(Shelf) })
+	return txn.TypedStep[*Shelf]{Step: txn.Step{
+		Concern: ShelfConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Shelf { return new(Shelf) }}
 }
 
 // ShelfUpsert returns a step that creates in if it does not exist, and is otherwise like ShelfUpdate.
 func ShelfUpsert(in *Shelf, paths ...string) txn.TypedStep[*Shelf] {
-	return rkcyimpl.NewStep(ShelfConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Shelf { return new(Shelf) })
+	return txn.TypedStep[*Shelf]{Step: txn.Step{
+		Concern: ShelfConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Shelf { return new(Shelf) }}
 }
 
 // ShelfEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ShelfEnsure(in *Shelf) txn.TypedStep[*Shelf] {
-	return rkcyimpl.NewStep(ShelfConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Shelf { return new(Shelf) })
+	return txn.TypedStep[*Shelf]{Step: txn.Step{
+		Concern: ShelfConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Shelf { return new(Shelf) }}
 }
 
 // ShelfDelete returns a step that deletes the Shelf with the given id. Its result is the deleted instance.
 func ShelfDelete(id string) txn.TypedStep[*Shelf] {
-	return rkcyimpl.NewStep(ShelfConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Shelf { return new(Shelf) })
+	return txn.TypedStep[*Shelf]{Step: txn.Step{
+		Concern: ShelfConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Shelf { return new(Shelf) }}
 }
 
 // ShelfHas returns a step that runs Has on the Shelf with the given id.
 //
 // Asks whether a book is there.
 func ShelfHas(id string, in *Question) txn.TypedStep[*Answer] {
-	return rkcyimpl.NewStep(ShelfConcern, id, "Has", v1.Access_ACCESS_READ, in, func() *Answer { return new(Answer) })
+	return txn.TypedStep[*Answer]{Step: txn.Step{
+		Concern: ShelfConcern, Key: id, Command: "Has",
+		Access: v1.Access_ACCESS_READ, Payload: in,
+	}, NewResult: func() *Answer { return new(Answer) }}
 }
 
 // ShelfIsEmpty returns a step that runs IsEmpty on the Shelf with the given id.
 func ShelfIsEmpty(id string, in *Question) txn.TypedStep[*Answer] {
-	return rkcyimpl.NewStep(ShelfConcern, id, "IsEmpty", v1.Access_ACCESS_READ, in, func() *Answer { return new(Answer) })
+	return txn.TypedStep[*Answer]{Step: txn.Step{
+		Concern: ShelfConcern, Key: id, Command: "IsEmpty",
+		Access: v1.Access_ACCESS_READ, Payload: in,
+	}, NewResult: func() *Answer { return new(Answer) }}
 }
 
 // ShelfPut returns a step that runs Put on the Shelf with the given id.
 func ShelfPut(id string, in *Question) txn.TypedStep[*Shelf] {
-	return rkcyimpl.NewStep(ShelfConcern, id, "Put", v1.Access_ACCESS_WRITE, in, func() *Shelf { return new(Shelf) })
+	return txn.TypedStep[*Shelf]{Step: txn.Step{
+		Concern: ShelfConcern, Key: id, Command: "Put",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Shelf { return new(Shelf) }}
 }
 
 // ShelfCalls calls the commands of Shelf instances within a function.
@@ -77,12 +107,19 @@ func (c ShelfCalls) Trusted() ShelfCalls { return ShelfCalls{rkcyimpl.Trusted(c.
 
 // Create calls the step ShelfCreate.
 func (c ShelfCalls) Create(in *Shelf) txn.Future[*Shelf] {
-	return txn.Call(c.tx, ShelfCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ShelfConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Shelf { return new(Shelf) })
 }
 
 // Read calls the step ShelfRead.
 func (c ShelfCalls) Read(id string) txn.Future[*Shelf] {
-	return txn.Call(c.tx, ShelfRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ShelfConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Shelf { return new(Shelf) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -98,22 +135,36 @@ func (c ShelfCalls) Edit(id string, change func(*Shelf) error) txn.Future[*Shelf
 
 // Update calls the step ShelfUpdate.
 func (c ShelfCalls) Update(in *Shelf, paths ...string) txn.Future[*Shelf] {
-	return txn.Call(c.tx, ShelfUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ShelfConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Shelf { return new(Shelf) })
 }
 
 // Upsert calls the step ShelfUpsert.
 func (c ShelfCalls) Upsert(in *Shelf, paths ...string) txn.Future[*Shelf] {
-	return txn.Call(c.tx, ShelfUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ShelfConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Shelf { return new(Shelf) })
 }
 
 // Ensure calls the step ShelfEnsure.
 func (c ShelfCalls) Ensure(in *Shelf) txn.Future[*Shelf] {
-	return txn.Call(c.tx, ShelfEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ShelfConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Shelf { return new(Shelf) })
 }
 
 // Delete calls the step ShelfDelete.
 func (c ShelfCalls) Delete(id string) txn.Future[*Shelf] {
-	return txn.Call(c.tx, ShelfDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ShelfConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Shelf { return new(Shelf) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Shelf; see txn.ScheduleCall.
@@ -130,17 +181,26 @@ func (c ShelfCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 //
 // Asks whether a book is there.
 func (c ShelfCalls) Has(id string, in *Question) txn.Future[*Answer] {
-	return txn.Call(c.tx, ShelfHas(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ShelfConcern, Key: id, Command: "Has",
+		Access: v1.Access_ACCESS_READ, Payload: in,
+	}), func() *Answer { return new(Answer) })
 }
 
 // IsEmpty calls the step ShelfIsEmpty.
 func (c ShelfCalls) IsEmpty(id string, in *Question) txn.Future[*Answer] {
-	return txn.Call(c.tx, ShelfIsEmpty(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ShelfConcern, Key: id, Command: "IsEmpty",
+		Access: v1.Access_ACCESS_READ, Payload: in,
+	}), func() *Answer { return new(Answer) })
 }
 
 // Put calls the step ShelfPut.
 func (c ShelfCalls) Put(id string, in *Question) txn.Future[*Shelf] {
-	return txn.Call(c.tx, ShelfPut(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ShelfConcern, Key: id, Command: "Put",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Shelf { return new(Shelf) })
 }
 
 // ShelfHandler implements the Concern's commands. Its methods are called concurrently for different

@@ -22,33 +22,54 @@ const RealmConcern = "realm"
 
 // RealmCreate returns a step that creates in. Its result is the new instance.
 func RealmCreate(in *Realm) txn.TypedStep[*Realm] {
-	return rkcyimpl.NewStep(RealmConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Realm { return new(Realm) })
+	return txn.TypedStep[*Realm]{Step: txn.Step{
+		Concern: RealmConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Realm { return new(Realm) }}
 }
 
 // RealmRead returns a step that reads the Realm with the given id.
 func RealmRead(id string) txn.TypedStep[*Realm] {
-	return rkcyimpl.NewStep(RealmConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Realm { return new(Realm) })
+	return txn.TypedStep[*Realm]{Step: txn.Step{
+		Concern: RealmConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Realm { return new(Realm) }}
 }
 
 // RealmUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Realm.
 func RealmUpdate(in *Realm, paths ...string) txn.TypedStep[*Realm] {
-	return rkcyimpl.NewStep(RealmConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Realm { return new(Realm) })
+	return txn.TypedStep[*Realm]{Step: txn.Step{
+		Concern: RealmConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Realm { return new(Realm) }}
 }
 
 // RealmUpsert returns a step that creates in if it does not exist, and is otherwise like RealmUpdate.
 func RealmUpsert(in *Realm, paths ...string) txn.TypedStep[*Realm] {
-	return rkcyimpl.NewStep(RealmConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Realm { return new(Realm) })
+	return txn.TypedStep[*Realm]{Step: txn.Step{
+		Concern: RealmConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Realm { return new(Realm) }}
 }
 
 // RealmEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func RealmEnsure(in *Realm) txn.TypedStep[*Realm] {
-	return rkcyimpl.NewStep(RealmConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Realm { return new(Realm) })
+	return txn.TypedStep[*Realm]{Step: txn.Step{
+		Concern: RealmConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Realm { return new(Realm) }}
 }
 
 // RealmDelete returns a step that deletes the Realm with the given id. Its result is the deleted instance.
 func RealmDelete(id string) txn.TypedStep[*Realm] {
-	return rkcyimpl.NewStep(RealmConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Realm { return new(Realm) })
+	return txn.TypedStep[*Realm]{Step: txn.Step{
+		Concern: RealmConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Realm { return new(Realm) }}
 }
 
 // RealmCalls calls the commands of Realm instances within a function.
@@ -65,12 +86,19 @@ func (c RealmCalls) Trusted() RealmCalls { return RealmCalls{rkcyimpl.Trusted(c.
 
 // Create calls the step RealmCreate.
 func (c RealmCalls) Create(in *Realm) txn.Future[*Realm] {
-	return txn.Call(c.tx, RealmCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RealmConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Realm { return new(Realm) })
 }
 
 // Read calls the step RealmRead.
 func (c RealmCalls) Read(id string) txn.Future[*Realm] {
-	return txn.Call(c.tx, RealmRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RealmConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Realm { return new(Realm) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -86,22 +114,36 @@ func (c RealmCalls) Edit(id string, change func(*Realm) error) txn.Future[*Realm
 
 // Update calls the step RealmUpdate.
 func (c RealmCalls) Update(in *Realm, paths ...string) txn.Future[*Realm] {
-	return txn.Call(c.tx, RealmUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RealmConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Realm { return new(Realm) })
 }
 
 // Upsert calls the step RealmUpsert.
 func (c RealmCalls) Upsert(in *Realm, paths ...string) txn.Future[*Realm] {
-	return txn.Call(c.tx, RealmUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RealmConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Realm { return new(Realm) })
 }
 
 // Ensure calls the step RealmEnsure.
 func (c RealmCalls) Ensure(in *Realm) txn.Future[*Realm] {
-	return txn.Call(c.tx, RealmEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RealmConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Realm { return new(Realm) })
 }
 
 // Delete calls the step RealmDelete.
 func (c RealmCalls) Delete(id string) txn.Future[*Realm] {
-	return txn.Call(c.tx, RealmDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RealmConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Realm { return new(Realm) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Realm; see txn.ScheduleCall.
@@ -208,33 +250,54 @@ func (x *Purse) Key() PurseKey {
 
 // PurseCreate returns a step that creates in. Its result is the new instance.
 func PurseCreate(in *Purse) txn.TypedStep[*Purse] {
-	return rkcyimpl.NewStep(PurseConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Purse { return new(Purse) })
+	return txn.TypedStep[*Purse]{Step: txn.Step{
+		Concern: PurseConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Purse { return new(Purse) }}
 }
 
 // PurseRead returns a step that reads the Purse with the given id.
 func PurseRead(id PurseKey) txn.TypedStep[*Purse] {
-	return rkcyimpl.NewStep(PurseConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Purse { return new(Purse) })
+	return txn.TypedStep[*Purse]{Step: txn.Step{
+		Concern: PurseConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Purse { return new(Purse) }}
 }
 
 // PurseUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Purse.
 func PurseUpdate(in *Purse, paths ...string) txn.TypedStep[*Purse] {
-	return rkcyimpl.NewStep(PurseConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Purse { return new(Purse) })
+	return txn.TypedStep[*Purse]{Step: txn.Step{
+		Concern: PurseConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Purse { return new(Purse) }}
 }
 
 // PurseUpsert returns a step that creates in if it does not exist, and is otherwise like PurseUpdate.
 func PurseUpsert(in *Purse, paths ...string) txn.TypedStep[*Purse] {
-	return rkcyimpl.NewStep(PurseConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Purse { return new(Purse) })
+	return txn.TypedStep[*Purse]{Step: txn.Step{
+		Concern: PurseConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Purse { return new(Purse) }}
 }
 
 // PurseEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func PurseEnsure(in *Purse) txn.TypedStep[*Purse] {
-	return rkcyimpl.NewStep(PurseConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Purse { return new(Purse) })
+	return txn.TypedStep[*Purse]{Step: txn.Step{
+		Concern: PurseConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Purse { return new(Purse) }}
 }
 
 // PurseDelete returns a step that deletes the Purse with the given id. Its result is the deleted instance.
 func PurseDelete(id PurseKey) txn.TypedStep[*Purse] {
-	return rkcyimpl.NewStep(PurseConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Purse { return new(Purse) })
+	return txn.TypedStep[*Purse]{Step: txn.Step{
+		Concern: PurseConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Purse { return new(Purse) }}
 }
 
 // PurseCalls calls the commands of Purse instances within a function.
@@ -251,12 +314,19 @@ func (c PurseCalls) Trusted() PurseCalls { return PurseCalls{rkcyimpl.Trusted(c.
 
 // Create calls the step PurseCreate.
 func (c PurseCalls) Create(in *Purse) txn.Future[*Purse] {
-	return txn.Call(c.tx, PurseCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PurseConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Purse { return new(Purse) })
 }
 
 // Read calls the step PurseRead.
 func (c PurseCalls) Read(id PurseKey) txn.Future[*Purse] {
-	return txn.Call(c.tx, PurseRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PurseConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Purse { return new(Purse) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -272,22 +342,36 @@ func (c PurseCalls) Edit(id PurseKey, change func(*Purse) error) txn.Future[*Pur
 
 // Update calls the step PurseUpdate.
 func (c PurseCalls) Update(in *Purse, paths ...string) txn.Future[*Purse] {
-	return txn.Call(c.tx, PurseUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PurseConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Purse { return new(Purse) })
 }
 
 // Upsert calls the step PurseUpsert.
 func (c PurseCalls) Upsert(in *Purse, paths ...string) txn.Future[*Purse] {
-	return txn.Call(c.tx, PurseUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PurseConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Purse { return new(Purse) })
 }
 
 // Ensure calls the step PurseEnsure.
 func (c PurseCalls) Ensure(in *Purse) txn.Future[*Purse] {
-	return txn.Call(c.tx, PurseEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PurseConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Purse { return new(Purse) })
 }
 
 // Delete calls the step PurseDelete.
 func (c PurseCalls) Delete(id PurseKey) txn.Future[*Purse] {
-	return txn.Call(c.tx, PurseDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: PurseConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Purse { return new(Purse) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Purse; see txn.ScheduleCall.
@@ -306,7 +390,10 @@ var index_purse_by_gold = column.NewIndex(new(Purse), 0)
 func (c PurseCalls) ByGold(realm string) concern.Range[PurseKey, *Purse, int64] {
 	return rkcyimpl.NewRange[int64](c.tx, rkcyimpl.Source[PurseKey, *Purse]{
 		Concern: PurseConcern, Index: "purse_by_gold", Read: func(key string) txn.TypedStep[*Purse] {
-			return rkcyimpl.NewStep(PurseConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Purse { return new(Purse) })
+			return txn.TypedStep[*Purse]{Step: txn.Step{
+				Concern: PurseConcern, Key: key, Command: txn.CommandRead,
+				Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+			}, NewResult: func() *Purse { return new(Purse) }}
 		}, KeyOf: (*Purse).GetId, Sorter: index_purse_by_gold, Parse: ParsePurseKey,
 	}, index_purse_by_gold.ValueOf(realm))
 }
@@ -317,7 +404,10 @@ var index_purse_by_owner = column.NewIndex(new(Purse), 1)
 func (c PurseCalls) ByOwner(owner string, realm string) concern.Range[PurseKey, *Purse, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[PurseKey, *Purse]{
 		Concern: PurseConcern, Index: "purse_by_owner", Read: func(key string) txn.TypedStep[*Purse] {
-			return rkcyimpl.NewStep(PurseConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Purse { return new(Purse) })
+			return txn.TypedStep[*Purse]{Step: txn.Step{
+				Concern: PurseConcern, Key: key, Command: txn.CommandRead,
+				Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+			}, NewResult: func() *Purse { return new(Purse) }}
 		}, KeyOf: (*Purse).GetId, Sorter: index_purse_by_owner, Parse: ParsePurseKey,
 	}, index_purse_by_owner.ValueOf(owner, realm))
 }
@@ -329,7 +419,10 @@ var index_purse_by_sponsor = column.NewIndex(new(Purse), 2)
 func (c PurseCalls) BySponsor(sponsor string) concern.Range[PurseKey, *Purse, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[PurseKey, *Purse]{
 		Concern: PurseConcern, Index: "purse_by_sponsor", Read: func(key string) txn.TypedStep[*Purse] {
-			return rkcyimpl.NewStep(PurseConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Purse { return new(Purse) })
+			return txn.TypedStep[*Purse]{Step: txn.Step{
+				Concern: PurseConcern, Key: key, Command: txn.CommandRead,
+				Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+			}, NewResult: func() *Purse { return new(Purse) }}
 		}, KeyOf: (*Purse).GetId, Sorter: index_purse_by_sponsor, Parse: ParsePurseKey,
 	}, index_purse_by_sponsor.ValueOf(sponsor))
 }
@@ -337,7 +430,10 @@ func (c PurseCalls) BySponsor(sponsor string) concern.Range[PurseKey, *Purse, st
 // ReadByEmail reads the Purse that has the given email. If there is none, the error has errcode.NotFound.
 func (c PurseCalls) ReadByEmail(value string) (*Purse, error) {
 	return rkcyimpl.Lookup(c.tx, "purse_email", value, func(key string) txn.TypedStep[*Purse] {
-		return rkcyimpl.NewStep(PurseConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Purse { return new(Purse) })
+		return txn.TypedStep[*Purse]{Step: txn.Step{
+			Concern: PurseConcern, Key: key, Command: txn.CommandRead,
+			Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+		}, NewResult: func() *Purse { return new(Purse) }}
 	}, func(m proto.Message) string { return m.(*Purse).GetEmail() })
 }
 
@@ -467,33 +563,54 @@ func (x *Guild) Key() GuildKey {
 
 // GuildCreate returns a step that creates in. Its result is the new instance.
 func GuildCreate(in *Guild) txn.TypedStep[*Guild] {
-	return rkcyimpl.NewStep(GuildConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Guild { return new(Guild) })
+	return txn.TypedStep[*Guild]{Step: txn.Step{
+		Concern: GuildConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Guild { return new(Guild) }}
 }
 
 // GuildRead returns a step that reads the Guild with the given id.
 func GuildRead(id GuildKey) txn.TypedStep[*Guild] {
-	return rkcyimpl.NewStep(GuildConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Guild { return new(Guild) })
+	return txn.TypedStep[*Guild]{Step: txn.Step{
+		Concern: GuildConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Guild { return new(Guild) }}
 }
 
 // GuildUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Guild.
 func GuildUpdate(in *Guild, paths ...string) txn.TypedStep[*Guild] {
-	return rkcyimpl.NewStep(GuildConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Guild { return new(Guild) })
+	return txn.TypedStep[*Guild]{Step: txn.Step{
+		Concern: GuildConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Guild { return new(Guild) }}
 }
 
 // GuildUpsert returns a step that creates in if it does not exist, and is otherwise like GuildUpdate.
 func GuildUpsert(in *Guild, paths ...string) txn.TypedStep[*Guild] {
-	return rkcyimpl.NewStep(GuildConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Guild { return new(Guild) })
+	return txn.TypedStep[*Guild]{Step: txn.Step{
+		Concern: GuildConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Guild { return new(Guild) }}
 }
 
 // GuildEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func GuildEnsure(in *Guild) txn.TypedStep[*Guild] {
-	return rkcyimpl.NewStep(GuildConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Guild { return new(Guild) })
+	return txn.TypedStep[*Guild]{Step: txn.Step{
+		Concern: GuildConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Guild { return new(Guild) }}
 }
 
 // GuildDelete returns a step that deletes the Guild with the given id. Its result is the deleted instance.
 func GuildDelete(id GuildKey) txn.TypedStep[*Guild] {
-	return rkcyimpl.NewStep(GuildConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Guild { return new(Guild) })
+	return txn.TypedStep[*Guild]{Step: txn.Step{
+		Concern: GuildConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Guild { return new(Guild) }}
 }
 
 // GuildCalls calls the commands of Guild instances within a function.
@@ -510,12 +627,19 @@ func (c GuildCalls) Trusted() GuildCalls { return GuildCalls{rkcyimpl.Trusted(c.
 
 // Create calls the step GuildCreate.
 func (c GuildCalls) Create(in *Guild) txn.Future[*Guild] {
-	return txn.Call(c.tx, GuildCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: GuildConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Guild { return new(Guild) })
 }
 
 // Read calls the step GuildRead.
 func (c GuildCalls) Read(id GuildKey) txn.Future[*Guild] {
-	return txn.Call(c.tx, GuildRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: GuildConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Guild { return new(Guild) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -531,22 +655,36 @@ func (c GuildCalls) Edit(id GuildKey, change func(*Guild) error) txn.Future[*Gui
 
 // Update calls the step GuildUpdate.
 func (c GuildCalls) Update(in *Guild, paths ...string) txn.Future[*Guild] {
-	return txn.Call(c.tx, GuildUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: GuildConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Guild { return new(Guild) })
 }
 
 // Upsert calls the step GuildUpsert.
 func (c GuildCalls) Upsert(in *Guild, paths ...string) txn.Future[*Guild] {
-	return txn.Call(c.tx, GuildUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: GuildConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Guild { return new(Guild) })
 }
 
 // Ensure calls the step GuildEnsure.
 func (c GuildCalls) Ensure(in *Guild) txn.Future[*Guild] {
-	return txn.Call(c.tx, GuildEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: GuildConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Guild { return new(Guild) })
 }
 
 // Delete calls the step GuildDelete.
 func (c GuildCalls) Delete(id GuildKey) txn.Future[*Guild] {
-	return txn.Call(c.tx, GuildDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: GuildConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Guild { return new(Guild) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Guild; see txn.ScheduleCall.

@@ -17,33 +17,54 @@ const CompanyConcern = "firm"
 
 // CompanyCreate returns a step that creates in. Its result is the new instance.
 func CompanyCreate(in *Company) txn.TypedStep[*Company] {
-	return rkcyimpl.NewStep(CompanyConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Company { return new(Company) })
+	return txn.TypedStep[*Company]{Step: txn.Step{
+		Concern: CompanyConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Company { return new(Company) }}
 }
 
 // CompanyRead returns a step that reads the Company with the given id.
 func CompanyRead(id string) txn.TypedStep[*Company] {
-	return rkcyimpl.NewStep(CompanyConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Company { return new(Company) })
+	return txn.TypedStep[*Company]{Step: txn.Step{
+		Concern: CompanyConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Company { return new(Company) }}
 }
 
 // CompanyUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Company.
 func CompanyUpdate(in *Company, paths ...string) txn.TypedStep[*Company] {
-	return rkcyimpl.NewStep(CompanyConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Company { return new(Company) })
+	return txn.TypedStep[*Company]{Step: txn.Step{
+		Concern: CompanyConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Company { return new(Company) }}
 }
 
 // CompanyUpsert returns a step that creates in if it does not exist, and is otherwise like CompanyUpdate.
 func CompanyUpsert(in *Company, paths ...string) txn.TypedStep[*Company] {
-	return rkcyimpl.NewStep(CompanyConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Company { return new(Company) })
+	return txn.TypedStep[*Company]{Step: txn.Step{
+		Concern: CompanyConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Company { return new(Company) }}
 }
 
 // CompanyEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func CompanyEnsure(in *Company) txn.TypedStep[*Company] {
-	return rkcyimpl.NewStep(CompanyConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Company { return new(Company) })
+	return txn.TypedStep[*Company]{Step: txn.Step{
+		Concern: CompanyConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Company { return new(Company) }}
 }
 
 // CompanyDelete returns a step that deletes the Company with the given id. Its result is the deleted instance.
 func CompanyDelete(id string) txn.TypedStep[*Company] {
-	return rkcyimpl.NewStep(CompanyConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Company { return new(Company) })
+	return txn.TypedStep[*Company]{Step: txn.Step{
+		Concern: CompanyConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Company { return new(Company) }}
 }
 
 // CompanyCalls calls the commands of Company instances within a function.
@@ -60,12 +81,19 @@ func (c CompanyCalls) Trusted() CompanyCalls { return CompanyCalls{rkcyimpl.Trus
 
 // Create calls the step CompanyCreate.
 func (c CompanyCalls) Create(in *Company) txn.Future[*Company] {
-	return txn.Call(c.tx, CompanyCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CompanyConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Company { return new(Company) })
 }
 
 // Read calls the step CompanyRead.
 func (c CompanyCalls) Read(id string) txn.Future[*Company] {
-	return txn.Call(c.tx, CompanyRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CompanyConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Company { return new(Company) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -81,22 +109,36 @@ func (c CompanyCalls) Edit(id string, change func(*Company) error) txn.Future[*C
 
 // Update calls the step CompanyUpdate.
 func (c CompanyCalls) Update(in *Company, paths ...string) txn.Future[*Company] {
-	return txn.Call(c.tx, CompanyUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CompanyConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Company { return new(Company) })
 }
 
 // Upsert calls the step CompanyUpsert.
 func (c CompanyCalls) Upsert(in *Company, paths ...string) txn.Future[*Company] {
-	return txn.Call(c.tx, CompanyUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CompanyConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Company { return new(Company) })
 }
 
 // Ensure calls the step CompanyEnsure.
 func (c CompanyCalls) Ensure(in *Company) txn.Future[*Company] {
-	return txn.Call(c.tx, CompanyEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CompanyConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Company { return new(Company) })
 }
 
 // Delete calls the step CompanyDelete.
 func (c CompanyCalls) Delete(id string) txn.Future[*Company] {
-	return txn.Call(c.tx, CompanyDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CompanyConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Company { return new(Company) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Company; see txn.ScheduleCall.
@@ -212,33 +254,54 @@ const EmployeeConcern = "employee"
 
 // EmployeeCreate returns a step that creates in. Its result is the new instance.
 func EmployeeCreate(in *Employee) txn.TypedStep[*Employee] {
-	return rkcyimpl.NewStep(EmployeeConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Employee { return new(Employee) })
+	return txn.TypedStep[*Employee]{Step: txn.Step{
+		Concern: EmployeeConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Employee { return new(Employee) }}
 }
 
 // EmployeeRead returns a step that reads the Employee with the given id.
 func EmployeeRead(id string) txn.TypedStep[*Employee] {
-	return rkcyimpl.NewStep(EmployeeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Employee { return new(Employee) })
+	return txn.TypedStep[*Employee]{Step: txn.Step{
+		Concern: EmployeeConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Employee { return new(Employee) }}
 }
 
 // EmployeeUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Employee.
 func EmployeeUpdate(in *Employee, paths ...string) txn.TypedStep[*Employee] {
-	return rkcyimpl.NewStep(EmployeeConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Employee { return new(Employee) })
+	return txn.TypedStep[*Employee]{Step: txn.Step{
+		Concern: EmployeeConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Employee { return new(Employee) }}
 }
 
 // EmployeeUpsert returns a step that creates in if it does not exist, and is otherwise like EmployeeUpdate.
 func EmployeeUpsert(in *Employee, paths ...string) txn.TypedStep[*Employee] {
-	return rkcyimpl.NewStep(EmployeeConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Employee { return new(Employee) })
+	return txn.TypedStep[*Employee]{Step: txn.Step{
+		Concern: EmployeeConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Employee { return new(Employee) }}
 }
 
 // EmployeeEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func EmployeeEnsure(in *Employee) txn.TypedStep[*Employee] {
-	return rkcyimpl.NewStep(EmployeeConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Employee { return new(Employee) })
+	return txn.TypedStep[*Employee]{Step: txn.Step{
+		Concern: EmployeeConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Employee { return new(Employee) }}
 }
 
 // EmployeeDelete returns a step that deletes the Employee with the given id. Its result is the deleted instance.
 func EmployeeDelete(id string) txn.TypedStep[*Employee] {
-	return rkcyimpl.NewStep(EmployeeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Employee { return new(Employee) })
+	return txn.TypedStep[*Employee]{Step: txn.Step{
+		Concern: EmployeeConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Employee { return new(Employee) }}
 }
 
 // EmployeeCalls calls the commands of Employee instances within a function.
@@ -255,12 +318,19 @@ func (c EmployeeCalls) Trusted() EmployeeCalls { return EmployeeCalls{rkcyimpl.T
 
 // Create calls the step EmployeeCreate.
 func (c EmployeeCalls) Create(in *Employee) txn.Future[*Employee] {
-	return txn.Call(c.tx, EmployeeCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EmployeeConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Employee { return new(Employee) })
 }
 
 // Read calls the step EmployeeRead.
 func (c EmployeeCalls) Read(id string) txn.Future[*Employee] {
-	return txn.Call(c.tx, EmployeeRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EmployeeConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Employee { return new(Employee) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -276,22 +346,36 @@ func (c EmployeeCalls) Edit(id string, change func(*Employee) error) txn.Future[
 
 // Update calls the step EmployeeUpdate.
 func (c EmployeeCalls) Update(in *Employee, paths ...string) txn.Future[*Employee] {
-	return txn.Call(c.tx, EmployeeUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EmployeeConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Employee { return new(Employee) })
 }
 
 // Upsert calls the step EmployeeUpsert.
 func (c EmployeeCalls) Upsert(in *Employee, paths ...string) txn.Future[*Employee] {
-	return txn.Call(c.tx, EmployeeUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EmployeeConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Employee { return new(Employee) })
 }
 
 // Ensure calls the step EmployeeEnsure.
 func (c EmployeeCalls) Ensure(in *Employee) txn.Future[*Employee] {
-	return txn.Call(c.tx, EmployeeEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EmployeeConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Employee { return new(Employee) })
 }
 
 // Delete calls the step EmployeeDelete.
 func (c EmployeeCalls) Delete(id string) txn.Future[*Employee] {
-	return txn.Call(c.tx, EmployeeDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EmployeeConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Employee { return new(Employee) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Employee; see txn.ScheduleCall.
@@ -401,33 +485,54 @@ const SubsidiaryConcern = "subsidiary"
 
 // SubsidiaryCreate returns a step that creates in. Its result is the new instance.
 func SubsidiaryCreate(in *Subsidiary) txn.TypedStep[*Subsidiary] {
-	return rkcyimpl.NewStep(SubsidiaryConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Subsidiary { return new(Subsidiary) })
+	return txn.TypedStep[*Subsidiary]{Step: txn.Step{
+		Concern: SubsidiaryConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Subsidiary { return new(Subsidiary) }}
 }
 
 // SubsidiaryRead returns a step that reads the Subsidiary with the given id.
 func SubsidiaryRead(id string) txn.TypedStep[*Subsidiary] {
-	return rkcyimpl.NewStep(SubsidiaryConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Subsidiary { return new(Subsidiary) })
+	return txn.TypedStep[*Subsidiary]{Step: txn.Step{
+		Concern: SubsidiaryConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Subsidiary { return new(Subsidiary) }}
 }
 
 // SubsidiaryUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Subsidiary.
 func SubsidiaryUpdate(in *Subsidiary, paths ...string) txn.TypedStep[*Subsidiary] {
-	return rkcyimpl.NewStep(SubsidiaryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Subsidiary { return new(Subsidiary) })
+	return txn.TypedStep[*Subsidiary]{Step: txn.Step{
+		Concern: SubsidiaryConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Subsidiary { return new(Subsidiary) }}
 }
 
 // SubsidiaryUpsert returns a step that creates in if it does not exist, and is otherwise like SubsidiaryUpdate.
 func SubsidiaryUpsert(in *Subsidiary, paths ...string) txn.TypedStep[*Subsidiary] {
-	return rkcyimpl.NewStep(SubsidiaryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Subsidiary { return new(Subsidiary) })
+	return txn.TypedStep[*Subsidiary]{Step: txn.Step{
+		Concern: SubsidiaryConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Subsidiary { return new(Subsidiary) }}
 }
 
 // SubsidiaryEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func SubsidiaryEnsure(in *Subsidiary) txn.TypedStep[*Subsidiary] {
-	return rkcyimpl.NewStep(SubsidiaryConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Subsidiary { return new(Subsidiary) })
+	return txn.TypedStep[*Subsidiary]{Step: txn.Step{
+		Concern: SubsidiaryConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Subsidiary { return new(Subsidiary) }}
 }
 
 // SubsidiaryDelete returns a step that deletes the Subsidiary with the given id. Its result is the deleted instance.
 func SubsidiaryDelete(id string) txn.TypedStep[*Subsidiary] {
-	return rkcyimpl.NewStep(SubsidiaryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Subsidiary { return new(Subsidiary) })
+	return txn.TypedStep[*Subsidiary]{Step: txn.Step{
+		Concern: SubsidiaryConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Subsidiary { return new(Subsidiary) }}
 }
 
 // SubsidiaryCalls calls the commands of Subsidiary instances within a function.
@@ -444,12 +549,19 @@ func (c SubsidiaryCalls) Trusted() SubsidiaryCalls { return SubsidiaryCalls{rkcy
 
 // Create calls the step SubsidiaryCreate.
 func (c SubsidiaryCalls) Create(in *Subsidiary) txn.Future[*Subsidiary] {
-	return txn.Call(c.tx, SubsidiaryCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SubsidiaryConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Subsidiary { return new(Subsidiary) })
 }
 
 // Read calls the step SubsidiaryRead.
 func (c SubsidiaryCalls) Read(id string) txn.Future[*Subsidiary] {
-	return txn.Call(c.tx, SubsidiaryRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SubsidiaryConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Subsidiary { return new(Subsidiary) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -465,22 +577,36 @@ func (c SubsidiaryCalls) Edit(id string, change func(*Subsidiary) error) txn.Fut
 
 // Update calls the step SubsidiaryUpdate.
 func (c SubsidiaryCalls) Update(in *Subsidiary, paths ...string) txn.Future[*Subsidiary] {
-	return txn.Call(c.tx, SubsidiaryUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SubsidiaryConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Subsidiary { return new(Subsidiary) })
 }
 
 // Upsert calls the step SubsidiaryUpsert.
 func (c SubsidiaryCalls) Upsert(in *Subsidiary, paths ...string) txn.Future[*Subsidiary] {
-	return txn.Call(c.tx, SubsidiaryUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SubsidiaryConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Subsidiary { return new(Subsidiary) })
 }
 
 // Ensure calls the step SubsidiaryEnsure.
 func (c SubsidiaryCalls) Ensure(in *Subsidiary) txn.Future[*Subsidiary] {
-	return txn.Call(c.tx, SubsidiaryEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SubsidiaryConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Subsidiary { return new(Subsidiary) })
 }
 
 // Delete calls the step SubsidiaryDelete.
 func (c SubsidiaryCalls) Delete(id string) txn.Future[*Subsidiary] {
-	return txn.Call(c.tx, SubsidiaryDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SubsidiaryConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Subsidiary { return new(Subsidiary) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Subsidiary; see txn.ScheduleCall.

@@ -17,33 +17,54 @@ const UserConcern = "user"
 
 // UserCreate returns a step that creates in. Its result is the new instance.
 func UserCreate(in *User) txn.TypedStep[*User] {
-	return rkcyimpl.NewStep(UserConcern, in.GetOrder(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *User { return new(User) })
+	return txn.TypedStep[*User]{Step: txn.Step{
+		Concern: UserConcern, Key: in.GetOrder(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *User { return new(User) }}
 }
 
 // UserRead returns a step that reads the User with the given order.
 func UserRead(id string) txn.TypedStep[*User] {
-	return rkcyimpl.NewStep(UserConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *User { return new(User) })
+	return txn.TypedStep[*User]{Step: txn.Step{
+		Concern: UserConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *User { return new(User) }}
 }
 
 // UserUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated User.
 func UserUpdate(in *User, paths ...string) txn.TypedStep[*User] {
-	return rkcyimpl.NewStep(UserConcern, in.GetOrder(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *User { return new(User) })
+	return txn.TypedStep[*User]{Step: txn.Step{
+		Concern: UserConcern, Key: in.GetOrder(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *User { return new(User) }}
 }
 
 // UserUpsert returns a step that creates in if it does not exist, and is otherwise like UserUpdate.
 func UserUpsert(in *User, paths ...string) txn.TypedStep[*User] {
-	return rkcyimpl.NewStep(UserConcern, in.GetOrder(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *User { return new(User) })
+	return txn.TypedStep[*User]{Step: txn.Step{
+		Concern: UserConcern, Key: in.GetOrder(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *User { return new(User) }}
 }
 
 // UserEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func UserEnsure(in *User) txn.TypedStep[*User] {
-	return rkcyimpl.NewStep(UserConcern, in.GetOrder(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *User { return new(User) })
+	return txn.TypedStep[*User]{Step: txn.Step{
+		Concern: UserConcern, Key: in.GetOrder(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *User { return new(User) }}
 }
 
 // UserDelete returns a step that deletes the User with the given order. Its result is the deleted instance.
 func UserDelete(id string) txn.TypedStep[*User] {
-	return rkcyimpl.NewStep(UserConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *User { return new(User) })
+	return txn.TypedStep[*User]{Step: txn.Step{
+		Concern: UserConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *User { return new(User) }}
 }
 
 // UserCalls calls the commands of User instances within a function.
@@ -60,12 +81,19 @@ func (c UserCalls) Trusted() UserCalls { return UserCalls{rkcyimpl.Trusted(c.tx)
 
 // Create calls the step UserCreate.
 func (c UserCalls) Create(in *User) txn.Future[*User] {
-	return txn.Call(c.tx, UserCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: UserConcern, Key: in.GetOrder(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *User { return new(User) })
 }
 
 // Read calls the step UserRead.
 func (c UserCalls) Read(id string) txn.Future[*User] {
-	return txn.Call(c.tx, UserRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: UserConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *User { return new(User) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -81,22 +109,36 @@ func (c UserCalls) Edit(id string, change func(*User) error) txn.Future[*User] {
 
 // Update calls the step UserUpdate.
 func (c UserCalls) Update(in *User, paths ...string) txn.Future[*User] {
-	return txn.Call(c.tx, UserUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: UserConcern, Key: in.GetOrder(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *User { return new(User) })
 }
 
 // Upsert calls the step UserUpsert.
 func (c UserCalls) Upsert(in *User, paths ...string) txn.Future[*User] {
-	return txn.Call(c.tx, UserUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: UserConcern, Key: in.GetOrder(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *User { return new(User) })
 }
 
 // Ensure calls the step UserEnsure.
 func (c UserCalls) Ensure(in *User) txn.Future[*User] {
-	return txn.Call(c.tx, UserEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: UserConcern, Key: in.GetOrder(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *User { return new(User) })
 }
 
 // Delete calls the step UserDelete.
 func (c UserCalls) Delete(id string) txn.Future[*User] {
-	return txn.Call(c.tx, UserDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: UserConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *User { return new(User) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given User; see txn.ScheduleCall.
@@ -178,33 +220,54 @@ const ThingConcern = "object"
 
 // ThingCreate returns a step that creates in. Its result is the new instance.
 func ThingCreate(in *Thing) txn.TypedStep[*Thing] {
-	return rkcyimpl.NewStep(ThingConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Thing { return new(Thing) })
+	return txn.TypedStep[*Thing]{Step: txn.Step{
+		Concern: ThingConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Thing { return new(Thing) }}
 }
 
 // ThingRead returns a step that reads the Thing with the given id.
 func ThingRead(id string) txn.TypedStep[*Thing] {
-	return rkcyimpl.NewStep(ThingConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Thing { return new(Thing) })
+	return txn.TypedStep[*Thing]{Step: txn.Step{
+		Concern: ThingConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Thing { return new(Thing) }}
 }
 
 // ThingUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Thing.
 func ThingUpdate(in *Thing, paths ...string) txn.TypedStep[*Thing] {
-	return rkcyimpl.NewStep(ThingConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Thing { return new(Thing) })
+	return txn.TypedStep[*Thing]{Step: txn.Step{
+		Concern: ThingConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Thing { return new(Thing) }}
 }
 
 // ThingUpsert returns a step that creates in if it does not exist, and is otherwise like ThingUpdate.
 func ThingUpsert(in *Thing, paths ...string) txn.TypedStep[*Thing] {
-	return rkcyimpl.NewStep(ThingConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Thing { return new(Thing) })
+	return txn.TypedStep[*Thing]{Step: txn.Step{
+		Concern: ThingConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Thing { return new(Thing) }}
 }
 
 // ThingEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ThingEnsure(in *Thing) txn.TypedStep[*Thing] {
-	return rkcyimpl.NewStep(ThingConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Thing { return new(Thing) })
+	return txn.TypedStep[*Thing]{Step: txn.Step{
+		Concern: ThingConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Thing { return new(Thing) }}
 }
 
 // ThingDelete returns a step that deletes the Thing with the given id. Its result is the deleted instance.
 func ThingDelete(id string) txn.TypedStep[*Thing] {
-	return rkcyimpl.NewStep(ThingConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Thing { return new(Thing) })
+	return txn.TypedStep[*Thing]{Step: txn.Step{
+		Concern: ThingConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Thing { return new(Thing) }}
 }
 
 // ThingCalls calls the commands of Thing instances within a function.
@@ -221,12 +284,19 @@ func (c ThingCalls) Trusted() ThingCalls { return ThingCalls{rkcyimpl.Trusted(c.
 
 // Create calls the step ThingCreate.
 func (c ThingCalls) Create(in *Thing) txn.Future[*Thing] {
-	return txn.Call(c.tx, ThingCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ThingConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Thing { return new(Thing) })
 }
 
 // Read calls the step ThingRead.
 func (c ThingCalls) Read(id string) txn.Future[*Thing] {
-	return txn.Call(c.tx, ThingRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ThingConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Thing { return new(Thing) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -242,22 +312,36 @@ func (c ThingCalls) Edit(id string, change func(*Thing) error) txn.Future[*Thing
 
 // Update calls the step ThingUpdate.
 func (c ThingCalls) Update(in *Thing, paths ...string) txn.Future[*Thing] {
-	return txn.Call(c.tx, ThingUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ThingConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Thing { return new(Thing) })
 }
 
 // Upsert calls the step ThingUpsert.
 func (c ThingCalls) Upsert(in *Thing, paths ...string) txn.Future[*Thing] {
-	return txn.Call(c.tx, ThingUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ThingConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Thing { return new(Thing) })
 }
 
 // Ensure calls the step ThingEnsure.
 func (c ThingCalls) Ensure(in *Thing) txn.Future[*Thing] {
-	return txn.Call(c.tx, ThingEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ThingConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Thing { return new(Thing) })
 }
 
 // Delete calls the step ThingDelete.
 func (c ThingCalls) Delete(id string) txn.Future[*Thing] {
-	return txn.Call(c.tx, ThingDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ThingConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Thing { return new(Thing) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Thing; see txn.ScheduleCall.

@@ -18,74 +18,124 @@ const StockConcern = "stock"
 
 // StockCreate returns a step that creates in. Its result is the new instance.
 func StockCreate(in *Stock) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
+	return txn.TypedStep[*Stock]{Step: txn.Step{
+		Concern: StockConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Stock { return new(Stock) }}
 }
 
 // StockRead returns a step that reads the Stock with the given id.
 func StockRead(id string) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Stock { return new(Stock) })
+	return txn.TypedStep[*Stock]{Step: txn.Step{
+		Concern: StockConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Stock { return new(Stock) }}
 }
 
 // StockUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Stock.
 func StockUpdate(in *Stock, paths ...string) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
+	return txn.TypedStep[*Stock]{Step: txn.Step{
+		Concern: StockConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Stock { return new(Stock) }}
 }
 
 // StockUpsert returns a step that creates in if it does not exist, and is otherwise like StockUpdate.
 func StockUpsert(in *Stock, paths ...string) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
+	return txn.TypedStep[*Stock]{Step: txn.Step{
+		Concern: StockConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Stock { return new(Stock) }}
 }
 
 // StockEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func StockEnsure(in *Stock) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
+	return txn.TypedStep[*Stock]{Step: txn.Step{
+		Concern: StockConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Stock { return new(Stock) }}
 }
 
 // StockDelete returns a step that deletes the Stock with the given id. Its result is the deleted instance.
 func StockDelete(id string) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Stock { return new(Stock) })
+	return txn.TypedStep[*Stock]{Step: txn.Step{
+		Concern: StockConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Stock { return new(Stock) }}
 }
 
 // StockTake returns a step that runs Take on the Stock with the given id.
 //
 // Undone with the same payload.
 func StockTake(id string, in *Order) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, id, "Take", v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) }).CompensatedBy("Return")
+	return txn.TypedStep[*Stock]{Step: txn.Step{
+		Concern: StockConcern, Key: id, Command: "Take",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: "Return",
+	}, NewResult: func() *Stock { return new(Stock) }}
 }
 
 // StockReturn returns a step that runs Return on the Stock with the given id.
 func StockReturn(id string, in *Order) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, id, "Return", v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
+	return txn.TypedStep[*Stock]{Step: txn.Step{
+		Concern: StockConcern, Key: id, Command: "Return",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Stock { return new(Stock) }}
 }
 
 // StockReserve returns a step that runs Reserve on the Stock with the given id.
 //
 // Undone with its result.
 func StockReserve(id string, in *Order) txn.TypedStep[*Reservation] {
-	return rkcyimpl.NewStep(StockConcern, id, "Reserve", v1.Access_ACCESS_WRITE, in, func() *Reservation { return new(Reservation) }).CompensatedByResult("Cancel")
+	return txn.TypedStep[*Reservation]{Step: txn.Step{
+		Concern: StockConcern, Key: id, Command: "Reserve",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation:         "Cancel",
+		CompensateWithResult: true,
+	}, NewResult: func() *Reservation { return new(Reservation) }}
 }
 
 // StockCancel returns a step that runs Cancel on the Stock with the given id.
 func StockCancel(id string, in *Reservation) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, id, "Cancel", v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
+	return txn.TypedStep[*Stock]{Step: txn.Step{
+		Concern: StockConcern, Key: id, Command: "Cancel",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Stock { return new(Stock) }}
 }
 
 // StockCount returns a step that runs Count on the Stock with the given id.
 func StockCount(id string, in *Order) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, id, "Count", v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) }).WithoutCompensation()
+	return txn.TypedStep[*Stock]{Step: txn.Step{
+		Concern: StockConcern, Key: id, Command: "Count",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+	}, NewResult: func() *Stock { return new(Stock) }}
 }
 
 // StockBuy returns a step that runs Buy on the Stock with the given id.
 //
 // Asks the supplier for more.
 func StockBuy(id string, in *Order) txn.TypedStep[*Reservation] {
-	return rkcyimpl.AsExternal(rkcyimpl.NewStep(StockConcern, id, "Buy", v1.Access_ACCESS_WRITE, in, func() *Reservation { return new(Reservation) }).CompensatedBy("SendBack"))
+	return txn.TypedStep[*Reservation]{Step: txn.Step{
+		Concern: StockConcern, Key: id, Command: "Buy",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: "SendBack",
+		IsExternal:   true,
+	}, NewResult: func() *Reservation { return new(Reservation) }}
 }
 
 // StockSendBack returns a step that runs SendBack on the Stock with the given id.
 func StockSendBack(id string, in *Order) txn.TypedStep[*Reservation] {
-	return rkcyimpl.AsExternal(rkcyimpl.NewStep(StockConcern, id, "SendBack", v1.Access_ACCESS_WRITE, in, func() *Reservation { return new(Reservation) }).WithoutCompensation())
+	return txn.TypedStep[*Reservation]{Step: txn.Step{
+		Concern: StockConcern, Key: id, Command: "SendBack",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+		IsExternal:     true,
+	}, NewResult: func() *Reservation { return new(Reservation) }}
 }
 
 // StockCalls calls the commands of Stock instances within a function.
@@ -102,12 +152,19 @@ func (c StockCalls) Trusted() StockCalls { return StockCalls{rkcyimpl.Trusted(c.
 
 // Create calls the step StockCreate.
 func (c StockCalls) Create(in *Stock) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StockConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Stock { return new(Stock) })
 }
 
 // Read calls the step StockRead.
 func (c StockCalls) Read(id string) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StockConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Stock { return new(Stock) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -123,22 +180,36 @@ func (c StockCalls) Edit(id string, change func(*Stock) error) txn.Future[*Stock
 
 // Update calls the step StockUpdate.
 func (c StockCalls) Update(in *Stock, paths ...string) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StockConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Stock { return new(Stock) })
 }
 
 // Upsert calls the step StockUpsert.
 func (c StockCalls) Upsert(in *Stock, paths ...string) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StockConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Stock { return new(Stock) })
 }
 
 // Ensure calls the step StockEnsure.
 func (c StockCalls) Ensure(in *Stock) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StockConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Stock { return new(Stock) })
 }
 
 // Delete calls the step StockDelete.
 func (c StockCalls) Delete(id string) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StockConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Stock { return new(Stock) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Stock; see txn.ScheduleCall.
@@ -155,41 +226,70 @@ func (c StockCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 //
 // Undone with the same payload.
 func (c StockCalls) Take(id string, in *Order) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockTake(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StockConcern, Key: id, Command: "Take",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: "Return",
+	}), func() *Stock { return new(Stock) })
 }
 
 // Return calls the step StockReturn.
 func (c StockCalls) Return(id string, in *Order) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockReturn(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StockConcern, Key: id, Command: "Return",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Stock { return new(Stock) })
 }
 
 // Reserve calls the step StockReserve.
 //
 // Undone with its result.
 func (c StockCalls) Reserve(id string, in *Order) txn.Future[*Reservation] {
-	return txn.Call(c.tx, StockReserve(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StockConcern, Key: id, Command: "Reserve",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation:         "Cancel",
+		CompensateWithResult: true,
+	}), func() *Reservation { return new(Reservation) })
 }
 
 // Cancel calls the step StockCancel.
 func (c StockCalls) Cancel(id string, in *Reservation) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockCancel(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StockConcern, Key: id, Command: "Cancel",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Stock { return new(Stock) })
 }
 
 // Count calls the step StockCount.
 func (c StockCalls) Count(id string, in *Order) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockCount(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StockConcern, Key: id, Command: "Count",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+	}), func() *Stock { return new(Stock) })
 }
 
 // Buy calls the step StockBuy.
 //
 // Asks the supplier for more.
 func (c StockCalls) Buy(id string, in *Order) txn.Future[*Reservation] {
-	return txn.Call(c.tx, StockBuy(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StockConcern, Key: id, Command: "Buy",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: "SendBack",
+		IsExternal:   true,
+	}), func() *Reservation { return new(Reservation) })
 }
 
 // SendBack calls the step StockSendBack.
 func (c StockCalls) SendBack(id string, in *Order) txn.Future[*Reservation] {
-	return txn.Call(c.tx, StockSendBack(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StockConcern, Key: id, Command: "SendBack",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+		IsExternal:     true,
+	}), func() *Reservation { return new(Reservation) })
 }
 
 // StockHandler implements the Concern's commands. Its methods are called concurrently for different

@@ -47,38 +47,62 @@ func (x *Stock) Key() StockKey {
 
 // StockCreate returns a step that creates in. Its result is the new instance.
 func StockCreate(in *Stock) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
+	return txn.TypedStep[*Stock]{Step: txn.Step{
+		Concern: StockConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Stock { return new(Stock) }}
 }
 
 // StockRead returns a step that reads the Stock with the given id.
 func StockRead(id StockKey) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Stock { return new(Stock) })
+	return txn.TypedStep[*Stock]{Step: txn.Step{
+		Concern: StockConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Stock { return new(Stock) }}
 }
 
 // StockUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Stock.
 func StockUpdate(in *Stock, paths ...string) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
+	return txn.TypedStep[*Stock]{Step: txn.Step{
+		Concern: StockConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Stock { return new(Stock) }}
 }
 
 // StockUpsert returns a step that creates in if it does not exist, and is otherwise like StockUpdate.
 func StockUpsert(in *Stock, paths ...string) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
+	return txn.TypedStep[*Stock]{Step: txn.Step{
+		Concern: StockConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Stock { return new(Stock) }}
 }
 
 // StockEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func StockEnsure(in *Stock) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
+	return txn.TypedStep[*Stock]{Step: txn.Step{
+		Concern: StockConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Stock { return new(Stock) }}
 }
 
 // StockDelete returns a step that deletes the Stock with the given id. Its result is the deleted instance.
 func StockDelete(id StockKey) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Stock { return new(Stock) })
+	return txn.TypedStep[*Stock]{Step: txn.Step{
+		Concern: StockConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Stock { return new(Stock) }}
 }
 
 // StockTake returns a step that runs Take on the Stock with the given id.
 func StockTake(id StockKey, in *Order) txn.TypedStep[*Stock] {
-	return rkcyimpl.NewStep(StockConcern, id.String(), "Take", v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
+	return txn.TypedStep[*Stock]{Step: txn.Step{
+		Concern: StockConcern, Key: id.String(), Command: "Take",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Stock { return new(Stock) }}
 }
 
 // StockCalls calls the commands of Stock instances within a function.
@@ -95,12 +119,19 @@ func (c StockCalls) Trusted() StockCalls { return StockCalls{rkcyimpl.Trusted(c.
 
 // Create calls the step StockCreate.
 func (c StockCalls) Create(in *Stock) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StockConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Stock { return new(Stock) })
 }
 
 // Read calls the step StockRead.
 func (c StockCalls) Read(id StockKey) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StockConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Stock { return new(Stock) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -116,22 +147,36 @@ func (c StockCalls) Edit(id StockKey, change func(*Stock) error) txn.Future[*Sto
 
 // Update calls the step StockUpdate.
 func (c StockCalls) Update(in *Stock, paths ...string) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StockConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Stock { return new(Stock) })
 }
 
 // Upsert calls the step StockUpsert.
 func (c StockCalls) Upsert(in *Stock, paths ...string) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StockConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Stock { return new(Stock) })
 }
 
 // Ensure calls the step StockEnsure.
 func (c StockCalls) Ensure(in *Stock) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StockConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Stock { return new(Stock) })
 }
 
 // Delete calls the step StockDelete.
 func (c StockCalls) Delete(id StockKey) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StockConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Stock { return new(Stock) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Stock; see txn.ScheduleCall.
@@ -146,7 +191,10 @@ func (c StockCalls) CancelCall(id StockKey, name string) txn.Future[*v1.Empty] {
 
 // Take calls the step StockTake.
 func (c StockCalls) Take(id StockKey, in *Order) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockTake(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StockConcern, Key: id.String(), Command: "Take",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Stock { return new(Stock) })
 }
 
 // StockHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -266,38 +314,62 @@ func (x *Wallet) Key() WalletKey {
 
 // WalletCreate returns a step that creates in. Its result is the new instance.
 func WalletCreate(in *Wallet) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletRead returns a step that reads the Wallet with the given id.
 func WalletRead(id WalletKey) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Wallet.
 func WalletUpdate(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletUpsert returns a step that creates in if it does not exist, and is otherwise like WalletUpdate.
 func WalletUpsert(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func WalletEnsure(in *Wallet) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletDelete returns a step that deletes the Wallet with the given id. Its result is the deleted instance.
 func WalletDelete(id WalletKey) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletPay returns a step that runs Pay on the Wallet with the given id.
 func WalletPay(id WalletKey, in *Order) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, id.String(), "Pay", v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: id.String(), Command: "Pay",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletCalls calls the commands of Wallet instances within a function.
@@ -314,12 +386,19 @@ func (c WalletCalls) Trusted() WalletCalls { return WalletCalls{rkcyimpl.Trusted
 
 // Create calls the step WalletCreate.
 func (c WalletCalls) Create(in *Wallet) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // Read calls the step WalletRead.
 func (c WalletCalls) Read(id WalletKey) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -335,22 +414,36 @@ func (c WalletCalls) Edit(id WalletKey, change func(*Wallet) error) txn.Future[*
 
 // Update calls the step WalletUpdate.
 func (c WalletCalls) Update(in *Wallet, paths ...string) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // Upsert calls the step WalletUpsert.
 func (c WalletCalls) Upsert(in *Wallet, paths ...string) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // Ensure calls the step WalletEnsure.
 func (c WalletCalls) Ensure(in *Wallet) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // Delete calls the step WalletDelete.
 func (c WalletCalls) Delete(id WalletKey) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Wallet; see txn.ScheduleCall.
@@ -365,7 +458,10 @@ func (c WalletCalls) CancelCall(id WalletKey, name string) txn.Future[*v1.Empty]
 
 // Pay calls the step WalletPay.
 func (c WalletCalls) Pay(id WalletKey, in *Order) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletPay(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: id.String(), Command: "Pay",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // WalletHandler implements the Concern's commands. Its methods are called concurrently for different

@@ -106,7 +106,10 @@ func (*tellerEdge) stepRead(in *Key) (none txn.TypedStep[*account.Account], _ er
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(account.AccountConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *account.Account { return new(account.Account) }).AsCaller(), nil
+	return txn.TypedStep[*account.Account]{Step: txn.Step{
+		Concern: account.AccountConcern, Key: in.GetId(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *account.Account { return new(account.Account) }}.AsCaller(), nil
 }
 
 func (s *tellerEdge) Update(ctx context.Context, in *UpdateRequest) (*account.Account, error) {
@@ -132,7 +135,12 @@ func (*tellerEdge) stepDelete(in *account.Account) (none txn.TypedStep[*account.
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(account.AccountConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *account.Account { return new(account.Account) }).AsCaller(), nil
+	return txn.TypedStep[*account.Account]{Step: txn.Step{
+		Concern: account.AccountConcern, Key: in.GetId(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *account.Account { return new(account.Account) }}.AsCaller(), nil
 }
 
 func (s *tellerEdge) CreateSeat(ctx context.Context, in *existing.Seat) (*existing.Seat, error) {
@@ -154,7 +162,10 @@ func (*tellerEdge) stepCredit(in *CreditRequest) (none txn.TypedStep[*account.Ac
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(account.AccountConcern, in.GetId(), "Credit", v1.Access_ACCESS_WRITE, rkcyimpl.Payload(new(account.Amount), in), func() *account.Account { return new(account.Account) }).AsCaller(), nil
+	return txn.TypedStep[*account.Account]{Step: txn.Step{
+		Concern: account.AccountConcern, Key: in.GetId(), Command: "Credit",
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.Payload(new(account.Amount), in),
+	}, NewResult: func() *account.Account { return new(account.Account) }}.AsCaller(), nil
 }
 
 func (s *tellerEdge) Debit(ctx context.Context, in *DebitRequest) (*account.Account, error) {
@@ -165,7 +176,11 @@ func (*tellerEdge) stepDebit(in *DebitRequest) (none txn.TypedStep[*account.Acco
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(account.AccountConcern, in.GetId(), "Debit", v1.Access_ACCESS_WRITE, in.GetAmount(), func() *account.Account { return new(account.Account) }).CompensatedBy("Credit").AsCaller(), nil
+	return txn.TypedStep[*account.Account]{Step: txn.Step{
+		Concern: account.AccountConcern, Key: in.GetId(), Command: "Debit",
+		Access: v1.Access_ACCESS_WRITE, Payload: in.GetAmount(),
+		Compensation: "Credit",
+	}, NewResult: func() *account.Account { return new(account.Account) }}.AsCaller(), nil
 }
 
 func (s *tellerEdge) Move(ctx context.Context, in *MoveRequest) (*account.Account, error) {

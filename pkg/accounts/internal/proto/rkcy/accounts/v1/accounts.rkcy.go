@@ -26,33 +26,54 @@ const UserAccountConcern = "user_account"
 
 // UserAccountCreate returns a step that creates in. Its result is the new instance.
 func UserAccountCreate(in *UserAccount) txn.TypedStep[*UserAccount] {
-	return rkcyimpl.NewStep(UserAccountConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *UserAccount { return new(UserAccount) })
+	return txn.TypedStep[*UserAccount]{Step: txn.Step{
+		Concern: UserAccountConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *UserAccount { return new(UserAccount) }}
 }
 
 // UserAccountRead returns a step that reads the UserAccount with the given id.
 func UserAccountRead(id string) txn.TypedStep[*UserAccount] {
-	return rkcyimpl.NewStep(UserAccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *UserAccount { return new(UserAccount) })
+	return txn.TypedStep[*UserAccount]{Step: txn.Step{
+		Concern: UserAccountConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *UserAccount { return new(UserAccount) }}
 }
 
 // UserAccountUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated UserAccount.
 func UserAccountUpdate(in *UserAccount, paths ...string) txn.TypedStep[*UserAccount] {
-	return rkcyimpl.NewStep(UserAccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *UserAccount { return new(UserAccount) })
+	return txn.TypedStep[*UserAccount]{Step: txn.Step{
+		Concern: UserAccountConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *UserAccount { return new(UserAccount) }}
 }
 
 // UserAccountUpsert returns a step that creates in if it does not exist, and is otherwise like UserAccountUpdate.
 func UserAccountUpsert(in *UserAccount, paths ...string) txn.TypedStep[*UserAccount] {
-	return rkcyimpl.NewStep(UserAccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *UserAccount { return new(UserAccount) })
+	return txn.TypedStep[*UserAccount]{Step: txn.Step{
+		Concern: UserAccountConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *UserAccount { return new(UserAccount) }}
 }
 
 // UserAccountEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func UserAccountEnsure(in *UserAccount) txn.TypedStep[*UserAccount] {
-	return rkcyimpl.NewStep(UserAccountConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *UserAccount { return new(UserAccount) })
+	return txn.TypedStep[*UserAccount]{Step: txn.Step{
+		Concern: UserAccountConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *UserAccount { return new(UserAccount) }}
 }
 
 // UserAccountDelete returns a step that deletes the UserAccount with the given id. Its result is the deleted instance.
 func UserAccountDelete(id string) txn.TypedStep[*UserAccount] {
-	return rkcyimpl.NewStep(UserAccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *UserAccount { return new(UserAccount) })
+	return txn.TypedStep[*UserAccount]{Step: txn.Step{
+		Concern: UserAccountConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *UserAccount { return new(UserAccount) }}
 }
 
 // UserAccountCalls calls the commands of UserAccount instances within a function.
@@ -71,12 +92,19 @@ func (c UserAccountCalls) Trusted() UserAccountCalls { return UserAccountCalls{r
 
 // Create calls the step UserAccountCreate.
 func (c UserAccountCalls) Create(in *UserAccount) txn.Future[*UserAccount] {
-	return txn.Call(c.tx, UserAccountCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: UserAccountConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *UserAccount { return new(UserAccount) })
 }
 
 // Read calls the step UserAccountRead.
 func (c UserAccountCalls) Read(id string) txn.Future[*UserAccount] {
-	return txn.Call(c.tx, UserAccountRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: UserAccountConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *UserAccount { return new(UserAccount) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -92,22 +120,36 @@ func (c UserAccountCalls) Edit(id string, change func(*UserAccount) error) txn.F
 
 // Update calls the step UserAccountUpdate.
 func (c UserAccountCalls) Update(in *UserAccount, paths ...string) txn.Future[*UserAccount] {
-	return txn.Call(c.tx, UserAccountUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: UserAccountConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *UserAccount { return new(UserAccount) })
 }
 
 // Upsert calls the step UserAccountUpsert.
 func (c UserAccountCalls) Upsert(in *UserAccount, paths ...string) txn.Future[*UserAccount] {
-	return txn.Call(c.tx, UserAccountUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: UserAccountConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *UserAccount { return new(UserAccount) })
 }
 
 // Ensure calls the step UserAccountEnsure.
 func (c UserAccountCalls) Ensure(in *UserAccount) txn.Future[*UserAccount] {
-	return txn.Call(c.tx, UserAccountEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: UserAccountConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *UserAccount { return new(UserAccount) })
 }
 
 // Delete calls the step UserAccountDelete.
 func (c UserAccountCalls) Delete(id string) txn.Future[*UserAccount] {
-	return txn.Call(c.tx, UserAccountDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: UserAccountConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *UserAccount { return new(UserAccount) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given UserAccount; see txn.ScheduleCall.
@@ -230,33 +272,54 @@ const IdentityOwnerConcern = "user_identity"
 
 // IdentityOwnerCreate returns a step that creates in. Its result is the new instance.
 func IdentityOwnerCreate(in *IdentityOwner) txn.TypedStep[*IdentityOwner] {
-	return rkcyimpl.NewStep(IdentityOwnerConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *IdentityOwner { return new(IdentityOwner) })
+	return txn.TypedStep[*IdentityOwner]{Step: txn.Step{
+		Concern: IdentityOwnerConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *IdentityOwner { return new(IdentityOwner) }}
 }
 
 // IdentityOwnerRead returns a step that reads the IdentityOwner with the given id.
 func IdentityOwnerRead(id string) txn.TypedStep[*IdentityOwner] {
-	return rkcyimpl.NewStep(IdentityOwnerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *IdentityOwner { return new(IdentityOwner) })
+	return txn.TypedStep[*IdentityOwner]{Step: txn.Step{
+		Concern: IdentityOwnerConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *IdentityOwner { return new(IdentityOwner) }}
 }
 
 // IdentityOwnerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated IdentityOwner.
 func IdentityOwnerUpdate(in *IdentityOwner, paths ...string) txn.TypedStep[*IdentityOwner] {
-	return rkcyimpl.NewStep(IdentityOwnerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *IdentityOwner { return new(IdentityOwner) })
+	return txn.TypedStep[*IdentityOwner]{Step: txn.Step{
+		Concern: IdentityOwnerConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *IdentityOwner { return new(IdentityOwner) }}
 }
 
 // IdentityOwnerUpsert returns a step that creates in if it does not exist, and is otherwise like IdentityOwnerUpdate.
 func IdentityOwnerUpsert(in *IdentityOwner, paths ...string) txn.TypedStep[*IdentityOwner] {
-	return rkcyimpl.NewStep(IdentityOwnerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *IdentityOwner { return new(IdentityOwner) })
+	return txn.TypedStep[*IdentityOwner]{Step: txn.Step{
+		Concern: IdentityOwnerConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *IdentityOwner { return new(IdentityOwner) }}
 }
 
 // IdentityOwnerEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func IdentityOwnerEnsure(in *IdentityOwner) txn.TypedStep[*IdentityOwner] {
-	return rkcyimpl.NewStep(IdentityOwnerConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *IdentityOwner { return new(IdentityOwner) })
+	return txn.TypedStep[*IdentityOwner]{Step: txn.Step{
+		Concern: IdentityOwnerConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *IdentityOwner { return new(IdentityOwner) }}
 }
 
 // IdentityOwnerDelete returns a step that deletes the IdentityOwner with the given id. Its result is the deleted instance.
 func IdentityOwnerDelete(id string) txn.TypedStep[*IdentityOwner] {
-	return rkcyimpl.NewStep(IdentityOwnerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *IdentityOwner { return new(IdentityOwner) })
+	return txn.TypedStep[*IdentityOwner]{Step: txn.Step{
+		Concern: IdentityOwnerConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *IdentityOwner { return new(IdentityOwner) }}
 }
 
 // IdentityOwnerCalls calls the commands of IdentityOwner instances within a function.
@@ -277,12 +340,19 @@ func (c IdentityOwnerCalls) Trusted() IdentityOwnerCalls {
 
 // Create calls the step IdentityOwnerCreate.
 func (c IdentityOwnerCalls) Create(in *IdentityOwner) txn.Future[*IdentityOwner] {
-	return txn.Call(c.tx, IdentityOwnerCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: IdentityOwnerConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *IdentityOwner { return new(IdentityOwner) })
 }
 
 // Read calls the step IdentityOwnerRead.
 func (c IdentityOwnerCalls) Read(id string) txn.Future[*IdentityOwner] {
-	return txn.Call(c.tx, IdentityOwnerRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: IdentityOwnerConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *IdentityOwner { return new(IdentityOwner) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -298,22 +368,36 @@ func (c IdentityOwnerCalls) Edit(id string, change func(*IdentityOwner) error) t
 
 // Update calls the step IdentityOwnerUpdate.
 func (c IdentityOwnerCalls) Update(in *IdentityOwner, paths ...string) txn.Future[*IdentityOwner] {
-	return txn.Call(c.tx, IdentityOwnerUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: IdentityOwnerConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *IdentityOwner { return new(IdentityOwner) })
 }
 
 // Upsert calls the step IdentityOwnerUpsert.
 func (c IdentityOwnerCalls) Upsert(in *IdentityOwner, paths ...string) txn.Future[*IdentityOwner] {
-	return txn.Call(c.tx, IdentityOwnerUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: IdentityOwnerConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *IdentityOwner { return new(IdentityOwner) })
 }
 
 // Ensure calls the step IdentityOwnerEnsure.
 func (c IdentityOwnerCalls) Ensure(in *IdentityOwner) txn.Future[*IdentityOwner] {
-	return txn.Call(c.tx, IdentityOwnerEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: IdentityOwnerConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *IdentityOwner { return new(IdentityOwner) })
 }
 
 // Delete calls the step IdentityOwnerDelete.
 func (c IdentityOwnerCalls) Delete(id string) txn.Future[*IdentityOwner] {
-	return txn.Call(c.tx, IdentityOwnerDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: IdentityOwnerConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *IdentityOwner { return new(IdentityOwner) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given IdentityOwner; see txn.ScheduleCall.
@@ -391,33 +475,54 @@ const MailboxConcern = "user_mailbox"
 
 // MailboxCreate returns a step that creates in. Its result is the new instance.
 func MailboxCreate(in *Mailbox) txn.TypedStep[*Mailbox] {
-	return rkcyimpl.NewStep(MailboxConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Mailbox { return new(Mailbox) })
+	return txn.TypedStep[*Mailbox]{Step: txn.Step{
+		Concern: MailboxConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Mailbox { return new(Mailbox) }}
 }
 
 // MailboxRead returns a step that reads the Mailbox with the given id.
 func MailboxRead(id string) txn.TypedStep[*Mailbox] {
-	return rkcyimpl.NewStep(MailboxConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Mailbox { return new(Mailbox) })
+	return txn.TypedStep[*Mailbox]{Step: txn.Step{
+		Concern: MailboxConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Mailbox { return new(Mailbox) }}
 }
 
 // MailboxUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Mailbox.
 func MailboxUpdate(in *Mailbox, paths ...string) txn.TypedStep[*Mailbox] {
-	return rkcyimpl.NewStep(MailboxConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Mailbox { return new(Mailbox) })
+	return txn.TypedStep[*Mailbox]{Step: txn.Step{
+		Concern: MailboxConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Mailbox { return new(Mailbox) }}
 }
 
 // MailboxUpsert returns a step that creates in if it does not exist, and is otherwise like MailboxUpdate.
 func MailboxUpsert(in *Mailbox, paths ...string) txn.TypedStep[*Mailbox] {
-	return rkcyimpl.NewStep(MailboxConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Mailbox { return new(Mailbox) })
+	return txn.TypedStep[*Mailbox]{Step: txn.Step{
+		Concern: MailboxConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Mailbox { return new(Mailbox) }}
 }
 
 // MailboxEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func MailboxEnsure(in *Mailbox) txn.TypedStep[*Mailbox] {
-	return rkcyimpl.NewStep(MailboxConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Mailbox { return new(Mailbox) })
+	return txn.TypedStep[*Mailbox]{Step: txn.Step{
+		Concern: MailboxConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Mailbox { return new(Mailbox) }}
 }
 
 // MailboxDelete returns a step that deletes the Mailbox with the given id. Its result is the deleted instance.
 func MailboxDelete(id string) txn.TypedStep[*Mailbox] {
-	return rkcyimpl.NewStep(MailboxConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Mailbox { return new(Mailbox) })
+	return txn.TypedStep[*Mailbox]{Step: txn.Step{
+		Concern: MailboxConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Mailbox { return new(Mailbox) }}
 }
 
 // MailboxCalls calls the commands of Mailbox instances within a function.
@@ -434,12 +539,19 @@ func (c MailboxCalls) Trusted() MailboxCalls { return MailboxCalls{rkcyimpl.Trus
 
 // Create calls the step MailboxCreate.
 func (c MailboxCalls) Create(in *Mailbox) txn.Future[*Mailbox] {
-	return txn.Call(c.tx, MailboxCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MailboxConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Mailbox { return new(Mailbox) })
 }
 
 // Read calls the step MailboxRead.
 func (c MailboxCalls) Read(id string) txn.Future[*Mailbox] {
-	return txn.Call(c.tx, MailboxRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MailboxConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Mailbox { return new(Mailbox) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -455,22 +567,36 @@ func (c MailboxCalls) Edit(id string, change func(*Mailbox) error) txn.Future[*M
 
 // Update calls the step MailboxUpdate.
 func (c MailboxCalls) Update(in *Mailbox, paths ...string) txn.Future[*Mailbox] {
-	return txn.Call(c.tx, MailboxUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MailboxConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Mailbox { return new(Mailbox) })
 }
 
 // Upsert calls the step MailboxUpsert.
 func (c MailboxCalls) Upsert(in *Mailbox, paths ...string) txn.Future[*Mailbox] {
-	return txn.Call(c.tx, MailboxUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MailboxConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Mailbox { return new(Mailbox) })
 }
 
 // Ensure calls the step MailboxEnsure.
 func (c MailboxCalls) Ensure(in *Mailbox) txn.Future[*Mailbox] {
-	return txn.Call(c.tx, MailboxEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MailboxConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Mailbox { return new(Mailbox) })
 }
 
 // Delete calls the step MailboxDelete.
 func (c MailboxCalls) Delete(id string) txn.Future[*Mailbox] {
-	return txn.Call(c.tx, MailboxDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MailboxConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Mailbox { return new(Mailbox) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Mailbox; see txn.ScheduleCall.
@@ -553,33 +679,54 @@ const RevocationPageConcern = "user_revocations"
 
 // RevocationPageCreate returns a step that creates in. Its result is the new instance.
 func RevocationPageCreate(in *RevocationPage) txn.TypedStep[*RevocationPage] {
-	return rkcyimpl.NewStep(RevocationPageConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *RevocationPage { return new(RevocationPage) })
+	return txn.TypedStep[*RevocationPage]{Step: txn.Step{
+		Concern: RevocationPageConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *RevocationPage { return new(RevocationPage) }}
 }
 
 // RevocationPageRead returns a step that reads the RevocationPage with the given id.
 func RevocationPageRead(id string) txn.TypedStep[*RevocationPage] {
-	return rkcyimpl.NewStep(RevocationPageConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *RevocationPage { return new(RevocationPage) })
+	return txn.TypedStep[*RevocationPage]{Step: txn.Step{
+		Concern: RevocationPageConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *RevocationPage { return new(RevocationPage) }}
 }
 
 // RevocationPageUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated RevocationPage.
 func RevocationPageUpdate(in *RevocationPage, paths ...string) txn.TypedStep[*RevocationPage] {
-	return rkcyimpl.NewStep(RevocationPageConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *RevocationPage { return new(RevocationPage) })
+	return txn.TypedStep[*RevocationPage]{Step: txn.Step{
+		Concern: RevocationPageConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *RevocationPage { return new(RevocationPage) }}
 }
 
 // RevocationPageUpsert returns a step that creates in if it does not exist, and is otherwise like RevocationPageUpdate.
 func RevocationPageUpsert(in *RevocationPage, paths ...string) txn.TypedStep[*RevocationPage] {
-	return rkcyimpl.NewStep(RevocationPageConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *RevocationPage { return new(RevocationPage) })
+	return txn.TypedStep[*RevocationPage]{Step: txn.Step{
+		Concern: RevocationPageConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *RevocationPage { return new(RevocationPage) }}
 }
 
 // RevocationPageEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func RevocationPageEnsure(in *RevocationPage) txn.TypedStep[*RevocationPage] {
-	return rkcyimpl.NewStep(RevocationPageConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *RevocationPage { return new(RevocationPage) })
+	return txn.TypedStep[*RevocationPage]{Step: txn.Step{
+		Concern: RevocationPageConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *RevocationPage { return new(RevocationPage) }}
 }
 
 // RevocationPageDelete returns a step that deletes the RevocationPage with the given id. Its result is the deleted instance.
 func RevocationPageDelete(id string) txn.TypedStep[*RevocationPage] {
-	return rkcyimpl.NewStep(RevocationPageConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *RevocationPage { return new(RevocationPage) })
+	return txn.TypedStep[*RevocationPage]{Step: txn.Step{
+		Concern: RevocationPageConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *RevocationPage { return new(RevocationPage) }}
 }
 
 // RevocationPageCalls calls the commands of RevocationPage instances within a function.
@@ -600,12 +747,19 @@ func (c RevocationPageCalls) Trusted() RevocationPageCalls {
 
 // Create calls the step RevocationPageCreate.
 func (c RevocationPageCalls) Create(in *RevocationPage) txn.Future[*RevocationPage] {
-	return txn.Call(c.tx, RevocationPageCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RevocationPageConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *RevocationPage { return new(RevocationPage) })
 }
 
 // Read calls the step RevocationPageRead.
 func (c RevocationPageCalls) Read(id string) txn.Future[*RevocationPage] {
-	return txn.Call(c.tx, RevocationPageRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RevocationPageConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *RevocationPage { return new(RevocationPage) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -621,22 +775,36 @@ func (c RevocationPageCalls) Edit(id string, change func(*RevocationPage) error)
 
 // Update calls the step RevocationPageUpdate.
 func (c RevocationPageCalls) Update(in *RevocationPage, paths ...string) txn.Future[*RevocationPage] {
-	return txn.Call(c.tx, RevocationPageUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RevocationPageConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *RevocationPage { return new(RevocationPage) })
 }
 
 // Upsert calls the step RevocationPageUpsert.
 func (c RevocationPageCalls) Upsert(in *RevocationPage, paths ...string) txn.Future[*RevocationPage] {
-	return txn.Call(c.tx, RevocationPageUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RevocationPageConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *RevocationPage { return new(RevocationPage) })
 }
 
 // Ensure calls the step RevocationPageEnsure.
 func (c RevocationPageCalls) Ensure(in *RevocationPage) txn.Future[*RevocationPage] {
-	return txn.Call(c.tx, RevocationPageEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RevocationPageConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *RevocationPage { return new(RevocationPage) })
 }
 
 // Delete calls the step RevocationPageDelete.
 func (c RevocationPageCalls) Delete(id string) txn.Future[*RevocationPage] {
-	return txn.Call(c.tx, RevocationPageDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RevocationPageConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *RevocationPage { return new(RevocationPage) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given RevocationPage; see txn.ScheduleCall.

@@ -21,33 +21,54 @@ const GuardedConcern = "guarded"
 
 // GuardedCreate returns a step that creates in. Its result is the new instance.
 func GuardedCreate(in *Guarded) txn.TypedStep[*Guarded] {
-	return rkcyimpl.NewStep(GuardedConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Guarded { return new(Guarded) })
+	return txn.TypedStep[*Guarded]{Step: txn.Step{
+		Concern: GuardedConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Guarded { return new(Guarded) }}
 }
 
 // GuardedRead returns a step that reads the Guarded with the given id.
 func GuardedRead(id string) txn.TypedStep[*Guarded] {
-	return rkcyimpl.NewStep(GuardedConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Guarded { return new(Guarded) })
+	return txn.TypedStep[*Guarded]{Step: txn.Step{
+		Concern: GuardedConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Guarded { return new(Guarded) }}
 }
 
 // GuardedUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Guarded.
 func GuardedUpdate(in *Guarded, paths ...string) txn.TypedStep[*Guarded] {
-	return rkcyimpl.NewStep(GuardedConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Guarded { return new(Guarded) })
+	return txn.TypedStep[*Guarded]{Step: txn.Step{
+		Concern: GuardedConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Guarded { return new(Guarded) }}
 }
 
 // GuardedUpsert returns a step that creates in if it does not exist, and is otherwise like GuardedUpdate.
 func GuardedUpsert(in *Guarded, paths ...string) txn.TypedStep[*Guarded] {
-	return rkcyimpl.NewStep(GuardedConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Guarded { return new(Guarded) })
+	return txn.TypedStep[*Guarded]{Step: txn.Step{
+		Concern: GuardedConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Guarded { return new(Guarded) }}
 }
 
 // GuardedEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func GuardedEnsure(in *Guarded) txn.TypedStep[*Guarded] {
-	return rkcyimpl.NewStep(GuardedConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Guarded { return new(Guarded) })
+	return txn.TypedStep[*Guarded]{Step: txn.Step{
+		Concern: GuardedConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Guarded { return new(Guarded) }}
 }
 
 // GuardedDelete returns a step that deletes the Guarded with the given id. Its result is the deleted instance.
 func GuardedDelete(id string) txn.TypedStep[*Guarded] {
-	return rkcyimpl.NewStep(GuardedConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Guarded { return new(Guarded) })
+	return txn.TypedStep[*Guarded]{Step: txn.Step{
+		Concern: GuardedConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Guarded { return new(Guarded) }}
 }
 
 // GuardedCalls calls the commands of Guarded instances within a function.
@@ -64,12 +85,19 @@ func (c GuardedCalls) Trusted() GuardedCalls { return GuardedCalls{rkcyimpl.Trus
 
 // Create calls the step GuardedCreate.
 func (c GuardedCalls) Create(in *Guarded) txn.Future[*Guarded] {
-	return txn.Call(c.tx, GuardedCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: GuardedConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Guarded { return new(Guarded) })
 }
 
 // Read calls the step GuardedRead.
 func (c GuardedCalls) Read(id string) txn.Future[*Guarded] {
-	return txn.Call(c.tx, GuardedRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: GuardedConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Guarded { return new(Guarded) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -85,22 +113,36 @@ func (c GuardedCalls) Edit(id string, change func(*Guarded) error) txn.Future[*G
 
 // Update calls the step GuardedUpdate.
 func (c GuardedCalls) Update(in *Guarded, paths ...string) txn.Future[*Guarded] {
-	return txn.Call(c.tx, GuardedUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: GuardedConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Guarded { return new(Guarded) })
 }
 
 // Upsert calls the step GuardedUpsert.
 func (c GuardedCalls) Upsert(in *Guarded, paths ...string) txn.Future[*Guarded] {
-	return txn.Call(c.tx, GuardedUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: GuardedConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Guarded { return new(Guarded) })
 }
 
 // Ensure calls the step GuardedEnsure.
 func (c GuardedCalls) Ensure(in *Guarded) txn.Future[*Guarded] {
-	return txn.Call(c.tx, GuardedEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: GuardedConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Guarded { return new(Guarded) })
 }
 
 // Delete calls the step GuardedDelete.
 func (c GuardedCalls) Delete(id string) txn.Future[*Guarded] {
-	return txn.Call(c.tx, GuardedDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: GuardedConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Guarded { return new(Guarded) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Guarded; see txn.ScheduleCall.
@@ -229,7 +271,10 @@ func (*attemptServiceEdge) stepReadGuarded(in *Guarded) (none txn.TypedStep[*Gua
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(GuardedConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Guarded { return new(Guarded) }).AsCaller(), nil
+	return txn.TypedStep[*Guarded]{Step: txn.Step{
+		Concern: GuardedConcern, Key: in.GetId(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Guarded { return new(Guarded) }}.AsCaller(), nil
 }
 
 // RkcyMethods implements rkcyimpl.Service.

@@ -24,38 +24,62 @@ const AccountConcern = "account"
 
 // AccountCreate returns a step that creates in. Its result is the new instance.
 func AccountCreate(in *Account) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountRead returns a step that reads the Account with the given id.
 func AccountRead(id string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Account.
 func AccountUpdate(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountUpsert returns a step that creates in if it does not exist, and is otherwise like AccountUpdate.
 func AccountUpsert(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func AccountEnsure(in *Account) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountDelete returns a step that deletes the Account with the given id. Its result is the deleted instance.
 func AccountDelete(id string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountAdd returns a step that runs Add on the Account with the given id.
 func AccountAdd(id string, in *Amount) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, "Add", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: id, Command: "Add",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountCalls calls the commands of Account instances within a function.
@@ -72,12 +96,19 @@ func (c AccountCalls) Trusted() AccountCalls { return AccountCalls{rkcyimpl.Trus
 
 // Create calls the step AccountCreate.
 func (c AccountCalls) Create(in *Account) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Account { return new(Account) })
 }
 
 // Read calls the step AccountRead.
 func (c AccountCalls) Read(id string) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Account { return new(Account) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -93,22 +124,36 @@ func (c AccountCalls) Edit(id string, change func(*Account) error) txn.Future[*A
 
 // Update calls the step AccountUpdate.
 func (c AccountCalls) Update(in *Account, paths ...string) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Account { return new(Account) })
 }
 
 // Upsert calls the step AccountUpsert.
 func (c AccountCalls) Upsert(in *Account, paths ...string) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Account { return new(Account) })
 }
 
 // Ensure calls the step AccountEnsure.
 func (c AccountCalls) Ensure(in *Account) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Account { return new(Account) })
 }
 
 // Delete calls the step AccountDelete.
 func (c AccountCalls) Delete(id string) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Account { return new(Account) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Account; see txn.ScheduleCall.
@@ -123,7 +168,10 @@ func (c AccountCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 
 // Add calls the step AccountAdd.
 func (c AccountCalls) Add(id string, in *Amount) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountAdd(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: id, Command: "Add",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Account { return new(Account) })
 }
 
 // AccountHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -236,38 +284,62 @@ func (x *Wallet) Key() WalletKey {
 
 // WalletCreate returns a step that creates in. Its result is the new instance.
 func WalletCreate(in *Wallet) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletRead returns a step that reads the Wallet with the given id.
 func WalletRead(id WalletKey) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Wallet.
 func WalletUpdate(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletUpsert returns a step that creates in if it does not exist, and is otherwise like WalletUpdate.
 func WalletUpsert(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func WalletEnsure(in *Wallet) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletDelete returns a step that deletes the Wallet with the given id. Its result is the deleted instance.
 func WalletDelete(id WalletKey) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletAdd returns a step that runs Add on the Wallet with the given id.
 func WalletAdd(id WalletKey, in *Amount) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, id.String(), "Add", v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: id.String(), Command: "Add",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletCalls calls the commands of Wallet instances within a function.
@@ -284,12 +356,19 @@ func (c WalletCalls) Trusted() WalletCalls { return WalletCalls{rkcyimpl.Trusted
 
 // Create calls the step WalletCreate.
 func (c WalletCalls) Create(in *Wallet) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // Read calls the step WalletRead.
 func (c WalletCalls) Read(id WalletKey) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -305,22 +384,36 @@ func (c WalletCalls) Edit(id WalletKey, change func(*Wallet) error) txn.Future[*
 
 // Update calls the step WalletUpdate.
 func (c WalletCalls) Update(in *Wallet, paths ...string) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // Upsert calls the step WalletUpsert.
 func (c WalletCalls) Upsert(in *Wallet, paths ...string) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // Ensure calls the step WalletEnsure.
 func (c WalletCalls) Ensure(in *Wallet) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // Delete calls the step WalletDelete.
 func (c WalletCalls) Delete(id WalletKey) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Wallet; see txn.ScheduleCall.
@@ -335,7 +428,10 @@ func (c WalletCalls) CancelCall(id WalletKey, name string) txn.Future[*v1.Empty]
 
 // Add calls the step WalletAdd.
 func (c WalletCalls) Add(id WalletKey, in *Amount) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletAdd(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: id.String(), Command: "Add",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // WalletHandler implements the Concern's commands. Its methods are called concurrently for different

@@ -21,38 +21,63 @@ const CounterConcern = "counter"
 
 // CounterCreate returns a step that creates in. Its result is the new instance.
 func CounterCreate(in *Counter) txn.TypedStep[*Counter] {
-	return rkcyimpl.NewStep(CounterConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Counter { return new(Counter) })
+	return txn.TypedStep[*Counter]{Step: txn.Step{
+		Concern: CounterConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Counter { return new(Counter) }}
 }
 
 // CounterRead returns a step that reads the Counter with the given id.
 func CounterRead(id string) txn.TypedStep[*Counter] {
-	return rkcyimpl.NewStep(CounterConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Counter { return new(Counter) })
+	return txn.TypedStep[*Counter]{Step: txn.Step{
+		Concern: CounterConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Counter { return new(Counter) }}
 }
 
 // CounterUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Counter.
 func CounterUpdate(in *Counter, paths ...string) txn.TypedStep[*Counter] {
-	return rkcyimpl.NewStep(CounterConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Counter { return new(Counter) })
+	return txn.TypedStep[*Counter]{Step: txn.Step{
+		Concern: CounterConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Counter { return new(Counter) }}
 }
 
 // CounterUpsert returns a step that creates in if it does not exist, and is otherwise like CounterUpdate.
 func CounterUpsert(in *Counter, paths ...string) txn.TypedStep[*Counter] {
-	return rkcyimpl.NewStep(CounterConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Counter { return new(Counter) })
+	return txn.TypedStep[*Counter]{Step: txn.Step{
+		Concern: CounterConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Counter { return new(Counter) }}
 }
 
 // CounterEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func CounterEnsure(in *Counter) txn.TypedStep[*Counter] {
-	return rkcyimpl.NewStep(CounterConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Counter { return new(Counter) })
+	return txn.TypedStep[*Counter]{Step: txn.Step{
+		Concern: CounterConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Counter { return new(Counter) }}
 }
 
 // CounterDelete returns a step that deletes the Counter with the given id. Its result is the deleted instance.
 func CounterDelete(id string) txn.TypedStep[*Counter] {
-	return rkcyimpl.NewStep(CounterConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Counter { return new(Counter) })
+	return txn.TypedStep[*Counter]{Step: txn.Step{
+		Concern: CounterConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Counter { return new(Counter) }}
 }
 
 // CounterAdd returns a step that runs Add on the Counter with the given id.
 func CounterAdd(id string, in *Number) txn.TypedStep[*Counter] {
-	return rkcyimpl.NewStep(CounterConcern, id, "Add", v1.Access_ACCESS_WRITE, in, func() *Counter { return new(Counter) }).WithoutCompensation()
+	return txn.TypedStep[*Counter]{Step: txn.Step{
+		Concern: CounterConcern, Key: id, Command: "Add",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+	}, NewResult: func() *Counter { return new(Counter) }}
 }
 
 // CounterCalls calls the commands of Counter instances within a function.
@@ -69,12 +94,19 @@ func (c CounterCalls) Trusted() CounterCalls { return CounterCalls{rkcyimpl.Trus
 
 // Create calls the step CounterCreate.
 func (c CounterCalls) Create(in *Counter) txn.Future[*Counter] {
-	return txn.Call(c.tx, CounterCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CounterConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Counter { return new(Counter) })
 }
 
 // Read calls the step CounterRead.
 func (c CounterCalls) Read(id string) txn.Future[*Counter] {
-	return txn.Call(c.tx, CounterRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CounterConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Counter { return new(Counter) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -90,22 +122,36 @@ func (c CounterCalls) Edit(id string, change func(*Counter) error) txn.Future[*C
 
 // Update calls the step CounterUpdate.
 func (c CounterCalls) Update(in *Counter, paths ...string) txn.Future[*Counter] {
-	return txn.Call(c.tx, CounterUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CounterConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Counter { return new(Counter) })
 }
 
 // Upsert calls the step CounterUpsert.
 func (c CounterCalls) Upsert(in *Counter, paths ...string) txn.Future[*Counter] {
-	return txn.Call(c.tx, CounterUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CounterConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Counter { return new(Counter) })
 }
 
 // Ensure calls the step CounterEnsure.
 func (c CounterCalls) Ensure(in *Counter) txn.Future[*Counter] {
-	return txn.Call(c.tx, CounterEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CounterConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Counter { return new(Counter) })
 }
 
 // Delete calls the step CounterDelete.
 func (c CounterCalls) Delete(id string) txn.Future[*Counter] {
-	return txn.Call(c.tx, CounterDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CounterConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Counter { return new(Counter) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Counter; see txn.ScheduleCall.
@@ -120,7 +166,11 @@ func (c CounterCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 
 // Add calls the step CounterAdd.
 func (c CounterCalls) Add(id string, in *Number) txn.Future[*Counter] {
-	return txn.Call(c.tx, CounterAdd(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CounterConcern, Key: id, Command: "Add",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+	}), func() *Counter { return new(Counter) })
 }
 
 // CounterHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -205,33 +255,54 @@ const InvoiceConcern = "invoice"
 
 // InvoiceCreate returns a step that creates in. Its result is the new instance.
 func InvoiceCreate(in *Invoice) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Invoice { return new(Invoice) })
+	return txn.TypedStep[*Invoice]{Step: txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Invoice { return new(Invoice) }}
 }
 
 // InvoiceRead returns a step that reads the Invoice with the given id.
 func InvoiceRead(id string) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Invoice { return new(Invoice) })
+	return txn.TypedStep[*Invoice]{Step: txn.Step{
+		Concern: InvoiceConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Invoice { return new(Invoice) }}
 }
 
 // InvoiceUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Invoice.
 func InvoiceUpdate(in *Invoice, paths ...string) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invoice { return new(Invoice) })
+	return txn.TypedStep[*Invoice]{Step: txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Invoice { return new(Invoice) }}
 }
 
 // InvoiceUpsert returns a step that creates in if it does not exist, and is otherwise like InvoiceUpdate.
 func InvoiceUpsert(in *Invoice, paths ...string) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invoice { return new(Invoice) })
+	return txn.TypedStep[*Invoice]{Step: txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Invoice { return new(Invoice) }}
 }
 
 // InvoiceEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func InvoiceEnsure(in *Invoice) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Invoice { return new(Invoice) })
+	return txn.TypedStep[*Invoice]{Step: txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Invoice { return new(Invoice) }}
 }
 
 // InvoiceDelete returns a step that deletes the Invoice with the given id. Its result is the deleted instance.
 func InvoiceDelete(id string) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Invoice { return new(Invoice) })
+	return txn.TypedStep[*Invoice]{Step: txn.Step{
+		Concern: InvoiceConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Invoice { return new(Invoice) }}
 }
 
 // InvoiceCalls calls the commands of Invoice instances within a function.
@@ -248,12 +319,19 @@ func (c InvoiceCalls) Trusted() InvoiceCalls { return InvoiceCalls{rkcyimpl.Trus
 
 // Create calls the step InvoiceCreate.
 func (c InvoiceCalls) Create(in *Invoice) txn.Future[*Invoice] {
-	return txn.Call(c.tx, InvoiceCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Invoice { return new(Invoice) })
 }
 
 // Read calls the step InvoiceRead.
 func (c InvoiceCalls) Read(id string) txn.Future[*Invoice] {
-	return txn.Call(c.tx, InvoiceRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvoiceConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Invoice { return new(Invoice) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -269,22 +347,36 @@ func (c InvoiceCalls) Edit(id string, change func(*Invoice) error) txn.Future[*I
 
 // Update calls the step InvoiceUpdate.
 func (c InvoiceCalls) Update(in *Invoice, paths ...string) txn.Future[*Invoice] {
-	return txn.Call(c.tx, InvoiceUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Invoice { return new(Invoice) })
 }
 
 // Upsert calls the step InvoiceUpsert.
 func (c InvoiceCalls) Upsert(in *Invoice, paths ...string) txn.Future[*Invoice] {
-	return txn.Call(c.tx, InvoiceUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Invoice { return new(Invoice) })
 }
 
 // Ensure calls the step InvoiceEnsure.
 func (c InvoiceCalls) Ensure(in *Invoice) txn.Future[*Invoice] {
-	return txn.Call(c.tx, InvoiceEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Invoice { return new(Invoice) })
 }
 
 // Delete calls the step InvoiceDelete.
 func (c InvoiceCalls) Delete(id string) txn.Future[*Invoice] {
-	return txn.Call(c.tx, InvoiceDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvoiceConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Invoice { return new(Invoice) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Invoice; see txn.ScheduleCall.
@@ -362,33 +454,54 @@ const ProductConcern = "product"
 
 // ProductCreate returns a step that creates in. Its result is the new instance.
 func ProductCreate(in *Product) txn.TypedStep[*Product] {
-	return rkcyimpl.NewStep(ProductConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Product { return new(Product) })
+	return txn.TypedStep[*Product]{Step: txn.Step{
+		Concern: ProductConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Product { return new(Product) }}
 }
 
 // ProductRead returns a step that reads the Product with the given id.
 func ProductRead(id string) txn.TypedStep[*Product] {
-	return rkcyimpl.NewStep(ProductConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Product { return new(Product) })
+	return txn.TypedStep[*Product]{Step: txn.Step{
+		Concern: ProductConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Product { return new(Product) }}
 }
 
 // ProductUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Product.
 func ProductUpdate(in *Product, paths ...string) txn.TypedStep[*Product] {
-	return rkcyimpl.NewStep(ProductConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Product { return new(Product) })
+	return txn.TypedStep[*Product]{Step: txn.Step{
+		Concern: ProductConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Product { return new(Product) }}
 }
 
 // ProductUpsert returns a step that creates in if it does not exist, and is otherwise like ProductUpdate.
 func ProductUpsert(in *Product, paths ...string) txn.TypedStep[*Product] {
-	return rkcyimpl.NewStep(ProductConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Product { return new(Product) })
+	return txn.TypedStep[*Product]{Step: txn.Step{
+		Concern: ProductConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Product { return new(Product) }}
 }
 
 // ProductEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ProductEnsure(in *Product) txn.TypedStep[*Product] {
-	return rkcyimpl.NewStep(ProductConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Product { return new(Product) })
+	return txn.TypedStep[*Product]{Step: txn.Step{
+		Concern: ProductConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Product { return new(Product) }}
 }
 
 // ProductDelete returns a step that deletes the Product with the given id. Its result is the deleted instance.
 func ProductDelete(id string) txn.TypedStep[*Product] {
-	return rkcyimpl.NewStep(ProductConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Product { return new(Product) })
+	return txn.TypedStep[*Product]{Step: txn.Step{
+		Concern: ProductConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Product { return new(Product) }}
 }
 
 // ProductCalls calls the commands of Product instances within a function.
@@ -405,12 +518,19 @@ func (c ProductCalls) Trusted() ProductCalls { return ProductCalls{rkcyimpl.Trus
 
 // Create calls the step ProductCreate.
 func (c ProductCalls) Create(in *Product) txn.Future[*Product] {
-	return txn.Call(c.tx, ProductCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProductConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Product { return new(Product) })
 }
 
 // Read calls the step ProductRead.
 func (c ProductCalls) Read(id string) txn.Future[*Product] {
-	return txn.Call(c.tx, ProductRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProductConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Product { return new(Product) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -426,22 +546,36 @@ func (c ProductCalls) Edit(id string, change func(*Product) error) txn.Future[*P
 
 // Update calls the step ProductUpdate.
 func (c ProductCalls) Update(in *Product, paths ...string) txn.Future[*Product] {
-	return txn.Call(c.tx, ProductUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProductConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Product { return new(Product) })
 }
 
 // Upsert calls the step ProductUpsert.
 func (c ProductCalls) Upsert(in *Product, paths ...string) txn.Future[*Product] {
-	return txn.Call(c.tx, ProductUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProductConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Product { return new(Product) })
 }
 
 // Ensure calls the step ProductEnsure.
 func (c ProductCalls) Ensure(in *Product) txn.Future[*Product] {
-	return txn.Call(c.tx, ProductEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProductConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Product { return new(Product) })
 }
 
 // Delete calls the step ProductDelete.
 func (c ProductCalls) Delete(id string) txn.Future[*Product] {
-	return txn.Call(c.tx, ProductDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProductConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Product { return new(Product) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Product; see txn.ScheduleCall.
@@ -518,38 +652,62 @@ const ArticleConcern = "article"
 
 // ArticleCreate returns a step that creates in. Its result is the new instance.
 func ArticleCreate(in *Article) txn.TypedStep[*Article] {
-	return rkcyimpl.NewStep(ArticleConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Article { return new(Article) })
+	return txn.TypedStep[*Article]{Step: txn.Step{
+		Concern: ArticleConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Article { return new(Article) }}
 }
 
 // ArticleRead returns a step that reads the Article with the given id.
 func ArticleRead(id string) txn.TypedStep[*Article] {
-	return rkcyimpl.NewStep(ArticleConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Article { return new(Article) })
+	return txn.TypedStep[*Article]{Step: txn.Step{
+		Concern: ArticleConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Article { return new(Article) }}
 }
 
 // ArticleUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Article.
 func ArticleUpdate(in *Article, paths ...string) txn.TypedStep[*Article] {
-	return rkcyimpl.NewStep(ArticleConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Article { return new(Article) })
+	return txn.TypedStep[*Article]{Step: txn.Step{
+		Concern: ArticleConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Article { return new(Article) }}
 }
 
 // ArticleUpsert returns a step that creates in if it does not exist, and is otherwise like ArticleUpdate.
 func ArticleUpsert(in *Article, paths ...string) txn.TypedStep[*Article] {
-	return rkcyimpl.NewStep(ArticleConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Article { return new(Article) })
+	return txn.TypedStep[*Article]{Step: txn.Step{
+		Concern: ArticleConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Article { return new(Article) }}
 }
 
 // ArticleEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ArticleEnsure(in *Article) txn.TypedStep[*Article] {
-	return rkcyimpl.NewStep(ArticleConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Article { return new(Article) })
+	return txn.TypedStep[*Article]{Step: txn.Step{
+		Concern: ArticleConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Article { return new(Article) }}
 }
 
 // ArticleDelete returns a step that deletes the Article with the given id. Its result is the deleted instance.
 func ArticleDelete(id string) txn.TypedStep[*Article] {
-	return rkcyimpl.NewStep(ArticleConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Article { return new(Article) })
+	return txn.TypedStep[*Article]{Step: txn.Step{
+		Concern: ArticleConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Article { return new(Article) }}
 }
 
 // ArticleView returns a step that runs View on the Article with the given id.
 func ArticleView(id string, in *Number) txn.TypedStep[*Number] {
-	return rkcyimpl.NewStep(ArticleConcern, id, "View", v1.Access_ACCESS_WRITE, in, func() *Number { return new(Number) })
+	return txn.TypedStep[*Number]{Step: txn.Step{
+		Concern: ArticleConcern, Key: id, Command: "View",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Number { return new(Number) }}
 }
 
 // ArticleCalls calls the commands of Article instances within a function.
@@ -566,12 +724,19 @@ func (c ArticleCalls) Trusted() ArticleCalls { return ArticleCalls{rkcyimpl.Trus
 
 // Create calls the step ArticleCreate.
 func (c ArticleCalls) Create(in *Article) txn.Future[*Article] {
-	return txn.Call(c.tx, ArticleCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ArticleConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Article { return new(Article) })
 }
 
 // Read calls the step ArticleRead.
 func (c ArticleCalls) Read(id string) txn.Future[*Article] {
-	return txn.Call(c.tx, ArticleRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ArticleConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Article { return new(Article) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -587,22 +752,36 @@ func (c ArticleCalls) Edit(id string, change func(*Article) error) txn.Future[*A
 
 // Update calls the step ArticleUpdate.
 func (c ArticleCalls) Update(in *Article, paths ...string) txn.Future[*Article] {
-	return txn.Call(c.tx, ArticleUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ArticleConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Article { return new(Article) })
 }
 
 // Upsert calls the step ArticleUpsert.
 func (c ArticleCalls) Upsert(in *Article, paths ...string) txn.Future[*Article] {
-	return txn.Call(c.tx, ArticleUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ArticleConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Article { return new(Article) })
 }
 
 // Ensure calls the step ArticleEnsure.
 func (c ArticleCalls) Ensure(in *Article) txn.Future[*Article] {
-	return txn.Call(c.tx, ArticleEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ArticleConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Article { return new(Article) })
 }
 
 // Delete calls the step ArticleDelete.
 func (c ArticleCalls) Delete(id string) txn.Future[*Article] {
-	return txn.Call(c.tx, ArticleDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ArticleConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Article { return new(Article) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Article; see txn.ScheduleCall.
@@ -617,7 +796,10 @@ func (c ArticleCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 
 // View calls the step ArticleView.
 func (c ArticleCalls) View(id string, in *Number) txn.Future[*Number] {
-	return txn.Call(c.tx, ArticleView(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ArticleConcern, Key: id, Command: "View",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Number { return new(Number) })
 }
 
 // ArticleHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -701,33 +883,54 @@ const ScoreConcern = "score"
 
 // ScoreCreate returns a step that creates in. Its result is the new instance.
 func ScoreCreate(in *Score) txn.TypedStep[*Score] {
-	return rkcyimpl.NewStep(ScoreConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Score { return new(Score) })
+	return txn.TypedStep[*Score]{Step: txn.Step{
+		Concern: ScoreConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Score { return new(Score) }}
 }
 
 // ScoreRead returns a step that reads the Score with the given id.
 func ScoreRead(id string) txn.TypedStep[*Score] {
-	return rkcyimpl.NewStep(ScoreConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Score { return new(Score) })
+	return txn.TypedStep[*Score]{Step: txn.Step{
+		Concern: ScoreConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Score { return new(Score) }}
 }
 
 // ScoreUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Score.
 func ScoreUpdate(in *Score, paths ...string) txn.TypedStep[*Score] {
-	return rkcyimpl.NewStep(ScoreConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Score { return new(Score) })
+	return txn.TypedStep[*Score]{Step: txn.Step{
+		Concern: ScoreConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Score { return new(Score) }}
 }
 
 // ScoreUpsert returns a step that creates in if it does not exist, and is otherwise like ScoreUpdate.
 func ScoreUpsert(in *Score, paths ...string) txn.TypedStep[*Score] {
-	return rkcyimpl.NewStep(ScoreConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Score { return new(Score) })
+	return txn.TypedStep[*Score]{Step: txn.Step{
+		Concern: ScoreConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Score { return new(Score) }}
 }
 
 // ScoreEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ScoreEnsure(in *Score) txn.TypedStep[*Score] {
-	return rkcyimpl.NewStep(ScoreConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Score { return new(Score) })
+	return txn.TypedStep[*Score]{Step: txn.Step{
+		Concern: ScoreConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Score { return new(Score) }}
 }
 
 // ScoreDelete returns a step that deletes the Score with the given id. Its result is the deleted instance.
 func ScoreDelete(id string) txn.TypedStep[*Score] {
-	return rkcyimpl.NewStep(ScoreConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Score { return new(Score) })
+	return txn.TypedStep[*Score]{Step: txn.Step{
+		Concern: ScoreConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Score { return new(Score) }}
 }
 
 // ScoreCalls calls the commands of Score instances within a function.
@@ -744,12 +947,19 @@ func (c ScoreCalls) Trusted() ScoreCalls { return ScoreCalls{rkcyimpl.Trusted(c.
 
 // Create calls the step ScoreCreate.
 func (c ScoreCalls) Create(in *Score) txn.Future[*Score] {
-	return txn.Call(c.tx, ScoreCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ScoreConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Score { return new(Score) })
 }
 
 // Read calls the step ScoreRead.
 func (c ScoreCalls) Read(id string) txn.Future[*Score] {
-	return txn.Call(c.tx, ScoreRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ScoreConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Score { return new(Score) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -765,22 +975,36 @@ func (c ScoreCalls) Edit(id string, change func(*Score) error) txn.Future[*Score
 
 // Update calls the step ScoreUpdate.
 func (c ScoreCalls) Update(in *Score, paths ...string) txn.Future[*Score] {
-	return txn.Call(c.tx, ScoreUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ScoreConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Score { return new(Score) })
 }
 
 // Upsert calls the step ScoreUpsert.
 func (c ScoreCalls) Upsert(in *Score, paths ...string) txn.Future[*Score] {
-	return txn.Call(c.tx, ScoreUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ScoreConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Score { return new(Score) })
 }
 
 // Ensure calls the step ScoreEnsure.
 func (c ScoreCalls) Ensure(in *Score) txn.Future[*Score] {
-	return txn.Call(c.tx, ScoreEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ScoreConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Score { return new(Score) })
 }
 
 // Delete calls the step ScoreDelete.
 func (c ScoreCalls) Delete(id string) txn.Future[*Score] {
-	return txn.Call(c.tx, ScoreDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ScoreConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Score { return new(Score) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Score; see txn.ScheduleCall.
@@ -903,33 +1127,54 @@ func (x *Member) Key() MemberKey {
 
 // MemberCreate returns a step that creates in. Its result is the new instance.
 func MemberCreate(in *Member) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberRead returns a step that reads the Member with the given id.
 func MemberRead(id MemberKey) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Member.
 func MemberUpdate(in *Member, paths ...string) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberUpsert returns a step that creates in if it does not exist, and is otherwise like MemberUpdate.
 func MemberUpsert(in *Member, paths ...string) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func MemberEnsure(in *Member) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberDelete returns a step that deletes the Member with the given id. Its result is the deleted instance.
 func MemberDelete(id MemberKey) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberCalls calls the commands of Member instances within a function.
@@ -953,12 +1198,19 @@ func (c MemberCalls) RequireRole(tenant string, roles ...Member_Role) error {
 
 // Create calls the step MemberCreate.
 func (c MemberCalls) Create(in *Member) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Member { return new(Member) })
 }
 
 // Read calls the step MemberRead.
 func (c MemberCalls) Read(id MemberKey) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Member { return new(Member) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -974,22 +1226,36 @@ func (c MemberCalls) Edit(id MemberKey, change func(*Member) error) txn.Future[*
 
 // Update calls the step MemberUpdate.
 func (c MemberCalls) Update(in *Member, paths ...string) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Member { return new(Member) })
 }
 
 // Upsert calls the step MemberUpsert.
 func (c MemberCalls) Upsert(in *Member, paths ...string) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Member { return new(Member) })
 }
 
 // Ensure calls the step MemberEnsure.
 func (c MemberCalls) Ensure(in *Member) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Member { return new(Member) })
 }
 
 // Delete calls the step MemberDelete.
 func (c MemberCalls) Delete(id MemberKey) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Member { return new(Member) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Member; see txn.ScheduleCall.
@@ -1073,33 +1339,54 @@ const NoticeConcern = "notice"
 
 // NoticeCreate returns a step that creates in. Its result is the new instance.
 func NoticeCreate(in *Notice) txn.TypedStep[*Notice] {
-	return rkcyimpl.NewStep(NoticeConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Notice { return new(Notice) })
+	return txn.TypedStep[*Notice]{Step: txn.Step{
+		Concern: NoticeConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Notice { return new(Notice) }}
 }
 
 // NoticeRead returns a step that reads the Notice with the given id.
 func NoticeRead(id string) txn.TypedStep[*Notice] {
-	return rkcyimpl.NewStep(NoticeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Notice { return new(Notice) })
+	return txn.TypedStep[*Notice]{Step: txn.Step{
+		Concern: NoticeConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Notice { return new(Notice) }}
 }
 
 // NoticeUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Notice.
 func NoticeUpdate(in *Notice, paths ...string) txn.TypedStep[*Notice] {
-	return rkcyimpl.NewStep(NoticeConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Notice { return new(Notice) })
+	return txn.TypedStep[*Notice]{Step: txn.Step{
+		Concern: NoticeConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Notice { return new(Notice) }}
 }
 
 // NoticeUpsert returns a step that creates in if it does not exist, and is otherwise like NoticeUpdate.
 func NoticeUpsert(in *Notice, paths ...string) txn.TypedStep[*Notice] {
-	return rkcyimpl.NewStep(NoticeConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Notice { return new(Notice) })
+	return txn.TypedStep[*Notice]{Step: txn.Step{
+		Concern: NoticeConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Notice { return new(Notice) }}
 }
 
 // NoticeEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func NoticeEnsure(in *Notice) txn.TypedStep[*Notice] {
-	return rkcyimpl.NewStep(NoticeConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Notice { return new(Notice) })
+	return txn.TypedStep[*Notice]{Step: txn.Step{
+		Concern: NoticeConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Notice { return new(Notice) }}
 }
 
 // NoticeDelete returns a step that deletes the Notice with the given id. Its result is the deleted instance.
 func NoticeDelete(id string) txn.TypedStep[*Notice] {
-	return rkcyimpl.NewStep(NoticeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Notice { return new(Notice) })
+	return txn.TypedStep[*Notice]{Step: txn.Step{
+		Concern: NoticeConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Notice { return new(Notice) }}
 }
 
 // NoticeCalls calls the commands of Notice instances within a function.
@@ -1116,12 +1403,19 @@ func (c NoticeCalls) Trusted() NoticeCalls { return NoticeCalls{rkcyimpl.Trusted
 
 // Create calls the step NoticeCreate.
 func (c NoticeCalls) Create(in *Notice) txn.Future[*Notice] {
-	return txn.Call(c.tx, NoticeCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: NoticeConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Notice { return new(Notice) })
 }
 
 // Read calls the step NoticeRead.
 func (c NoticeCalls) Read(id string) txn.Future[*Notice] {
-	return txn.Call(c.tx, NoticeRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: NoticeConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Notice { return new(Notice) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -1137,22 +1431,36 @@ func (c NoticeCalls) Edit(id string, change func(*Notice) error) txn.Future[*Not
 
 // Update calls the step NoticeUpdate.
 func (c NoticeCalls) Update(in *Notice, paths ...string) txn.Future[*Notice] {
-	return txn.Call(c.tx, NoticeUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: NoticeConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Notice { return new(Notice) })
 }
 
 // Upsert calls the step NoticeUpsert.
 func (c NoticeCalls) Upsert(in *Notice, paths ...string) txn.Future[*Notice] {
-	return txn.Call(c.tx, NoticeUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: NoticeConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Notice { return new(Notice) })
 }
 
 // Ensure calls the step NoticeEnsure.
 func (c NoticeCalls) Ensure(in *Notice) txn.Future[*Notice] {
-	return txn.Call(c.tx, NoticeEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: NoticeConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Notice { return new(Notice) })
 }
 
 // Delete calls the step NoticeDelete.
 func (c NoticeCalls) Delete(id string) txn.Future[*Notice] {
-	return txn.Call(c.tx, NoticeDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: NoticeConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Notice { return new(Notice) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Notice; see txn.ScheduleCall.
@@ -1365,7 +1673,10 @@ func (*costsEdge) stepReadCounter(in *Key) (none txn.TypedStep[*Counter], _ erro
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(CounterConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Counter { return new(Counter) }).AsCaller(), nil
+	return txn.TypedStep[*Counter]{Step: txn.Step{
+		Concern: CounterConcern, Key: in.GetId(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Counter { return new(Counter) }}.AsCaller(), nil
 }
 
 func (s *costsEdge) ReadInvoice(ctx context.Context, in *Key) (*Invoice, error) {
@@ -1376,7 +1687,10 @@ func (*costsEdge) stepReadInvoice(in *Key) (none txn.TypedStep[*Invoice], _ erro
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Invoice { return new(Invoice) }).AsCaller(), nil
+	return txn.TypedStep[*Invoice]{Step: txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Invoice { return new(Invoice) }}.AsCaller(), nil
 }
 
 func (s *costsEdge) CreateArticle(ctx context.Context, in *Article) (*Article, error) {

@@ -23,33 +23,54 @@ const ArticleConcern = "article"
 
 // ArticleCreate returns a step that creates in. Its result is the new instance.
 func ArticleCreate(in *Article) txn.TypedStep[*Article] {
-	return rkcyimpl.NewStep(ArticleConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Article { return new(Article) })
+	return txn.TypedStep[*Article]{Step: txn.Step{
+		Concern: ArticleConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Article { return new(Article) }}
 }
 
 // ArticleRead returns a step that reads the Article with the given id.
 func ArticleRead(id string) txn.TypedStep[*Article] {
-	return rkcyimpl.NewStep(ArticleConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Article { return new(Article) })
+	return txn.TypedStep[*Article]{Step: txn.Step{
+		Concern: ArticleConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Article { return new(Article) }}
 }
 
 // ArticleUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Article.
 func ArticleUpdate(in *Article, paths ...string) txn.TypedStep[*Article] {
-	return rkcyimpl.NewStep(ArticleConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Article { return new(Article) })
+	return txn.TypedStep[*Article]{Step: txn.Step{
+		Concern: ArticleConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Article { return new(Article) }}
 }
 
 // ArticleUpsert returns a step that creates in if it does not exist, and is otherwise like ArticleUpdate.
 func ArticleUpsert(in *Article, paths ...string) txn.TypedStep[*Article] {
-	return rkcyimpl.NewStep(ArticleConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Article { return new(Article) })
+	return txn.TypedStep[*Article]{Step: txn.Step{
+		Concern: ArticleConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Article { return new(Article) }}
 }
 
 // ArticleEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ArticleEnsure(in *Article) txn.TypedStep[*Article] {
-	return rkcyimpl.NewStep(ArticleConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Article { return new(Article) })
+	return txn.TypedStep[*Article]{Step: txn.Step{
+		Concern: ArticleConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Article { return new(Article) }}
 }
 
 // ArticleDelete returns a step that deletes the Article with the given id. Its result is the deleted instance.
 func ArticleDelete(id string) txn.TypedStep[*Article] {
-	return rkcyimpl.NewStep(ArticleConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Article { return new(Article) })
+	return txn.TypedStep[*Article]{Step: txn.Step{
+		Concern: ArticleConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Article { return new(Article) }}
 }
 
 // ArticleCalls calls the commands of Article instances within a function.
@@ -66,12 +87,19 @@ func (c ArticleCalls) Trusted() ArticleCalls { return ArticleCalls{rkcyimpl.Trus
 
 // Create calls the step ArticleCreate.
 func (c ArticleCalls) Create(in *Article) txn.Future[*Article] {
-	return txn.Call(c.tx, ArticleCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ArticleConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Article { return new(Article) })
 }
 
 // Read calls the step ArticleRead.
 func (c ArticleCalls) Read(id string) txn.Future[*Article] {
-	return txn.Call(c.tx, ArticleRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ArticleConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Article { return new(Article) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -87,22 +115,36 @@ func (c ArticleCalls) Edit(id string, change func(*Article) error) txn.Future[*A
 
 // Update calls the step ArticleUpdate.
 func (c ArticleCalls) Update(in *Article, paths ...string) txn.Future[*Article] {
-	return txn.Call(c.tx, ArticleUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ArticleConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Article { return new(Article) })
 }
 
 // Upsert calls the step ArticleUpsert.
 func (c ArticleCalls) Upsert(in *Article, paths ...string) txn.Future[*Article] {
-	return txn.Call(c.tx, ArticleUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ArticleConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Article { return new(Article) })
 }
 
 // Ensure calls the step ArticleEnsure.
 func (c ArticleCalls) Ensure(in *Article) txn.Future[*Article] {
-	return txn.Call(c.tx, ArticleEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ArticleConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Article { return new(Article) })
 }
 
 // Delete calls the step ArticleDelete.
 func (c ArticleCalls) Delete(id string) txn.Future[*Article] {
-	return txn.Call(c.tx, ArticleDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ArticleConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Article { return new(Article) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Article; see txn.ScheduleCall.
@@ -186,33 +228,54 @@ const NoteConcern = "note"
 
 // NoteCreate returns a step that creates in. Its result is the new instance.
 func NoteCreate(in *Note) txn.TypedStep[*Note] {
-	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Note { return new(Note) })
+	return txn.TypedStep[*Note]{Step: txn.Step{
+		Concern: NoteConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Note { return new(Note) }}
 }
 
 // NoteRead returns a step that reads the Note with the given id.
 func NoteRead(id string) txn.TypedStep[*Note] {
-	return rkcyimpl.NewStep(NoteConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Note { return new(Note) })
+	return txn.TypedStep[*Note]{Step: txn.Step{
+		Concern: NoteConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Note { return new(Note) }}
 }
 
 // NoteUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Note.
 func NoteUpdate(in *Note, paths ...string) txn.TypedStep[*Note] {
-	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Note { return new(Note) })
+	return txn.TypedStep[*Note]{Step: txn.Step{
+		Concern: NoteConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Note { return new(Note) }}
 }
 
 // NoteUpsert returns a step that creates in if it does not exist, and is otherwise like NoteUpdate.
 func NoteUpsert(in *Note, paths ...string) txn.TypedStep[*Note] {
-	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Note { return new(Note) })
+	return txn.TypedStep[*Note]{Step: txn.Step{
+		Concern: NoteConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Note { return new(Note) }}
 }
 
 // NoteEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func NoteEnsure(in *Note) txn.TypedStep[*Note] {
-	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Note { return new(Note) })
+	return txn.TypedStep[*Note]{Step: txn.Step{
+		Concern: NoteConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Note { return new(Note) }}
 }
 
 // NoteDelete returns a step that deletes the Note with the given id. Its result is the deleted instance.
 func NoteDelete(id string) txn.TypedStep[*Note] {
-	return rkcyimpl.NewStep(NoteConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Note { return new(Note) })
+	return txn.TypedStep[*Note]{Step: txn.Step{
+		Concern: NoteConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Note { return new(Note) }}
 }
 
 // NoteCalls calls the commands of Note instances within a function.
@@ -229,12 +292,19 @@ func (c NoteCalls) Trusted() NoteCalls { return NoteCalls{rkcyimpl.Trusted(c.tx)
 
 // Create calls the step NoteCreate.
 func (c NoteCalls) Create(in *Note) txn.Future[*Note] {
-	return txn.Call(c.tx, NoteCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: NoteConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Note { return new(Note) })
 }
 
 // Read calls the step NoteRead.
 func (c NoteCalls) Read(id string) txn.Future[*Note] {
-	return txn.Call(c.tx, NoteRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: NoteConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Note { return new(Note) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -250,22 +320,36 @@ func (c NoteCalls) Edit(id string, change func(*Note) error) txn.Future[*Note] {
 
 // Update calls the step NoteUpdate.
 func (c NoteCalls) Update(in *Note, paths ...string) txn.Future[*Note] {
-	return txn.Call(c.tx, NoteUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: NoteConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Note { return new(Note) })
 }
 
 // Upsert calls the step NoteUpsert.
 func (c NoteCalls) Upsert(in *Note, paths ...string) txn.Future[*Note] {
-	return txn.Call(c.tx, NoteUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: NoteConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Note { return new(Note) })
 }
 
 // Ensure calls the step NoteEnsure.
 func (c NoteCalls) Ensure(in *Note) txn.Future[*Note] {
-	return txn.Call(c.tx, NoteEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: NoteConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Note { return new(Note) })
 }
 
 // Delete calls the step NoteDelete.
 func (c NoteCalls) Delete(id string) txn.Future[*Note] {
-	return txn.Call(c.tx, NoteDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: NoteConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Note { return new(Note) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Note; see txn.ScheduleCall.
@@ -375,33 +459,54 @@ func (x *Member) Key() MemberKey {
 
 // MemberCreate returns a step that creates in. Its result is the new instance.
 func MemberCreate(in *Member) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberRead returns a step that reads the Member with the given id.
 func MemberRead(id MemberKey) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Member.
 func MemberUpdate(in *Member, paths ...string) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberUpsert returns a step that creates in if it does not exist, and is otherwise like MemberUpdate.
 func MemberUpsert(in *Member, paths ...string) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func MemberEnsure(in *Member) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberDelete returns a step that deletes the Member with the given id. Its result is the deleted instance.
 func MemberDelete(id MemberKey) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberCalls calls the commands of Member instances within a function.
@@ -425,12 +530,19 @@ func (c MemberCalls) RequireRole(tenant string, roles ...string) error {
 
 // Create calls the step MemberCreate.
 func (c MemberCalls) Create(in *Member) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Member { return new(Member) })
 }
 
 // Read calls the step MemberRead.
 func (c MemberCalls) Read(id MemberKey) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Member { return new(Member) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -446,22 +558,36 @@ func (c MemberCalls) Edit(id MemberKey, change func(*Member) error) txn.Future[*
 
 // Update calls the step MemberUpdate.
 func (c MemberCalls) Update(in *Member, paths ...string) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Member { return new(Member) })
 }
 
 // Upsert calls the step MemberUpsert.
 func (c MemberCalls) Upsert(in *Member, paths ...string) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Member { return new(Member) })
 }
 
 // Ensure calls the step MemberEnsure.
 func (c MemberCalls) Ensure(in *Member) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Member { return new(Member) })
 }
 
 // Delete calls the step MemberDelete.
 func (c MemberCalls) Delete(id MemberKey) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Member { return new(Member) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Member; see txn.ScheduleCall.

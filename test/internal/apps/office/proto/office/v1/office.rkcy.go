@@ -23,33 +23,54 @@ const NoteConcern = "note"
 
 // NoteCreate returns a step that creates in. Its result is the new instance.
 func NoteCreate(in *Note) txn.TypedStep[*Note] {
-	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Note { return new(Note) })
+	return txn.TypedStep[*Note]{Step: txn.Step{
+		Concern: NoteConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Note { return new(Note) }}
 }
 
 // NoteRead returns a step that reads the Note with the given id.
 func NoteRead(id string) txn.TypedStep[*Note] {
-	return rkcyimpl.NewStep(NoteConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Note { return new(Note) })
+	return txn.TypedStep[*Note]{Step: txn.Step{
+		Concern: NoteConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Note { return new(Note) }}
 }
 
 // NoteUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Note.
 func NoteUpdate(in *Note, paths ...string) txn.TypedStep[*Note] {
-	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Note { return new(Note) })
+	return txn.TypedStep[*Note]{Step: txn.Step{
+		Concern: NoteConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Note { return new(Note) }}
 }
 
 // NoteUpsert returns a step that creates in if it does not exist, and is otherwise like NoteUpdate.
 func NoteUpsert(in *Note, paths ...string) txn.TypedStep[*Note] {
-	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Note { return new(Note) })
+	return txn.TypedStep[*Note]{Step: txn.Step{
+		Concern: NoteConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Note { return new(Note) }}
 }
 
 // NoteEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func NoteEnsure(in *Note) txn.TypedStep[*Note] {
-	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Note { return new(Note) })
+	return txn.TypedStep[*Note]{Step: txn.Step{
+		Concern: NoteConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Note { return new(Note) }}
 }
 
 // NoteDelete returns a step that deletes the Note with the given id. Its result is the deleted instance.
 func NoteDelete(id string) txn.TypedStep[*Note] {
-	return rkcyimpl.NewStep(NoteConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Note { return new(Note) })
+	return txn.TypedStep[*Note]{Step: txn.Step{
+		Concern: NoteConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Note { return new(Note) }}
 }
 
 // NoteCalls calls the commands of Note instances within a function.
@@ -66,12 +87,19 @@ func (c NoteCalls) Trusted() NoteCalls { return NoteCalls{rkcyimpl.Trusted(c.tx)
 
 // Create calls the step NoteCreate.
 func (c NoteCalls) Create(in *Note) txn.Future[*Note] {
-	return txn.Call(c.tx, NoteCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: NoteConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Note { return new(Note) })
 }
 
 // Read calls the step NoteRead.
 func (c NoteCalls) Read(id string) txn.Future[*Note] {
-	return txn.Call(c.tx, NoteRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: NoteConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Note { return new(Note) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -87,22 +115,36 @@ func (c NoteCalls) Edit(id string, change func(*Note) error) txn.Future[*Note] {
 
 // Update calls the step NoteUpdate.
 func (c NoteCalls) Update(in *Note, paths ...string) txn.Future[*Note] {
-	return txn.Call(c.tx, NoteUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: NoteConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Note { return new(Note) })
 }
 
 // Upsert calls the step NoteUpsert.
 func (c NoteCalls) Upsert(in *Note, paths ...string) txn.Future[*Note] {
-	return txn.Call(c.tx, NoteUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: NoteConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Note { return new(Note) })
 }
 
 // Ensure calls the step NoteEnsure.
 func (c NoteCalls) Ensure(in *Note) txn.Future[*Note] {
-	return txn.Call(c.tx, NoteEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: NoteConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Note { return new(Note) })
 }
 
 // Delete calls the step NoteDelete.
 func (c NoteCalls) Delete(id string) txn.Future[*Note] {
-	return txn.Call(c.tx, NoteDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: NoteConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Note { return new(Note) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Note; see txn.ScheduleCall.
@@ -218,47 +260,74 @@ const ProfileConcern = "profile"
 
 // ProfileCreate returns a step that creates in. Its result is the new instance.
 func ProfileCreate(in *Profile) txn.TypedStep[*Profile] {
-	return rkcyimpl.NewStep(ProfileConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Profile { return new(Profile) })
+	return txn.TypedStep[*Profile]{Step: txn.Step{
+		Concern: ProfileConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Profile { return new(Profile) }}
 }
 
 // ProfileRead returns a step that reads the Profile with the given id.
 func ProfileRead(id string) txn.TypedStep[*Profile] {
-	return rkcyimpl.NewStep(ProfileConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Profile { return new(Profile) })
+	return txn.TypedStep[*Profile]{Step: txn.Step{
+		Concern: ProfileConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Profile { return new(Profile) }}
 }
 
 // ProfileUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Profile.
 func ProfileUpdate(in *Profile, paths ...string) txn.TypedStep[*Profile] {
-	return rkcyimpl.NewStep(ProfileConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Profile { return new(Profile) })
+	return txn.TypedStep[*Profile]{Step: txn.Step{
+		Concern: ProfileConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Profile { return new(Profile) }}
 }
 
 // ProfileUpsert returns a step that creates in if it does not exist, and is otherwise like ProfileUpdate.
 func ProfileUpsert(in *Profile, paths ...string) txn.TypedStep[*Profile] {
-	return rkcyimpl.NewStep(ProfileConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Profile { return new(Profile) })
+	return txn.TypedStep[*Profile]{Step: txn.Step{
+		Concern: ProfileConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Profile { return new(Profile) }}
 }
 
 // ProfileEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ProfileEnsure(in *Profile) txn.TypedStep[*Profile] {
-	return rkcyimpl.NewStep(ProfileConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Profile { return new(Profile) })
+	return txn.TypedStep[*Profile]{Step: txn.Step{
+		Concern: ProfileConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Profile { return new(Profile) }}
 }
 
 // ProfileDelete returns a step that deletes the Profile with the given id. Its result is the deleted instance.
 func ProfileDelete(id string) txn.TypedStep[*Profile] {
-	return rkcyimpl.NewStep(ProfileConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Profile { return new(Profile) })
+	return txn.TypedStep[*Profile]{Step: txn.Step{
+		Concern: ProfileConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Profile { return new(Profile) }}
 }
 
 // ProfileSalary returns a step that runs Salary on the Profile with the given id.
 //
 // Returns the salary.
 func ProfileSalary(id string, in *Text) txn.TypedStep[*Text] {
-	return rkcyimpl.NewStep(ProfileConcern, id, "Salary", v1.Access_ACCESS_READ, in, func() *Text { return new(Text) })
+	return txn.TypedStep[*Text]{Step: txn.Step{
+		Concern: ProfileConcern, Key: id, Command: "Salary",
+		Access: v1.Access_ACCESS_READ, Payload: in,
+	}, NewResult: func() *Text { return new(Text) }}
 }
 
 // ProfileRaise returns a step that runs Raise on the Profile with the given id.
 //
 // Fails with an error that quotes the salary.
 func ProfileRaise(id string, in *Text) txn.TypedStep[*Profile] {
-	return rkcyimpl.NewStep(ProfileConcern, id, "Raise", v1.Access_ACCESS_WRITE, in, func() *Profile { return new(Profile) })
+	return txn.TypedStep[*Profile]{Step: txn.Step{
+		Concern: ProfileConcern, Key: id, Command: "Raise",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Profile { return new(Profile) }}
 }
 
 // ProfileCalls calls the commands of Profile instances within a function.
@@ -275,12 +344,19 @@ func (c ProfileCalls) Trusted() ProfileCalls { return ProfileCalls{rkcyimpl.Trus
 
 // Create calls the step ProfileCreate.
 func (c ProfileCalls) Create(in *Profile) txn.Future[*Profile] {
-	return txn.Call(c.tx, ProfileCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProfileConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Profile { return new(Profile) })
 }
 
 // Read calls the step ProfileRead.
 func (c ProfileCalls) Read(id string) txn.Future[*Profile] {
-	return txn.Call(c.tx, ProfileRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProfileConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Profile { return new(Profile) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -296,22 +372,36 @@ func (c ProfileCalls) Edit(id string, change func(*Profile) error) txn.Future[*P
 
 // Update calls the step ProfileUpdate.
 func (c ProfileCalls) Update(in *Profile, paths ...string) txn.Future[*Profile] {
-	return txn.Call(c.tx, ProfileUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProfileConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Profile { return new(Profile) })
 }
 
 // Upsert calls the step ProfileUpsert.
 func (c ProfileCalls) Upsert(in *Profile, paths ...string) txn.Future[*Profile] {
-	return txn.Call(c.tx, ProfileUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProfileConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Profile { return new(Profile) })
 }
 
 // Ensure calls the step ProfileEnsure.
 func (c ProfileCalls) Ensure(in *Profile) txn.Future[*Profile] {
-	return txn.Call(c.tx, ProfileEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProfileConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Profile { return new(Profile) })
 }
 
 // Delete calls the step ProfileDelete.
 func (c ProfileCalls) Delete(id string) txn.Future[*Profile] {
-	return txn.Call(c.tx, ProfileDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProfileConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Profile { return new(Profile) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Profile; see txn.ScheduleCall.
@@ -328,14 +418,20 @@ func (c ProfileCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 //
 // Returns the salary.
 func (c ProfileCalls) Salary(id string, in *Text) txn.Future[*Text] {
-	return txn.Call(c.tx, ProfileSalary(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProfileConcern, Key: id, Command: "Salary",
+		Access: v1.Access_ACCESS_READ, Payload: in,
+	}), func() *Text { return new(Text) })
 }
 
 // Raise calls the step ProfileRaise.
 //
 // Fails with an error that quotes the salary.
 func (c ProfileCalls) Raise(id string, in *Text) txn.Future[*Profile] {
-	return txn.Call(c.tx, ProfileRaise(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProfileConcern, Key: id, Command: "Raise",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Profile { return new(Profile) })
 }
 
 // ProfileHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -450,33 +546,54 @@ const BoardConcern = "board"
 
 // BoardCreate returns a step that creates in. Its result is the new instance.
 func BoardCreate(in *Board) txn.TypedStep[*Board] {
-	return rkcyimpl.NewStep(BoardConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Board { return new(Board) })
+	return txn.TypedStep[*Board]{Step: txn.Step{
+		Concern: BoardConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Board { return new(Board) }}
 }
 
 // BoardRead returns a step that reads the Board with the given id.
 func BoardRead(id string) txn.TypedStep[*Board] {
-	return rkcyimpl.NewStep(BoardConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Board { return new(Board) })
+	return txn.TypedStep[*Board]{Step: txn.Step{
+		Concern: BoardConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Board { return new(Board) }}
 }
 
 // BoardUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Board.
 func BoardUpdate(in *Board, paths ...string) txn.TypedStep[*Board] {
-	return rkcyimpl.NewStep(BoardConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Board { return new(Board) })
+	return txn.TypedStep[*Board]{Step: txn.Step{
+		Concern: BoardConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Board { return new(Board) }}
 }
 
 // BoardUpsert returns a step that creates in if it does not exist, and is otherwise like BoardUpdate.
 func BoardUpsert(in *Board, paths ...string) txn.TypedStep[*Board] {
-	return rkcyimpl.NewStep(BoardConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Board { return new(Board) })
+	return txn.TypedStep[*Board]{Step: txn.Step{
+		Concern: BoardConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Board { return new(Board) }}
 }
 
 // BoardEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func BoardEnsure(in *Board) txn.TypedStep[*Board] {
-	return rkcyimpl.NewStep(BoardConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Board { return new(Board) })
+	return txn.TypedStep[*Board]{Step: txn.Step{
+		Concern: BoardConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Board { return new(Board) }}
 }
 
 // BoardDelete returns a step that deletes the Board with the given id. Its result is the deleted instance.
 func BoardDelete(id string) txn.TypedStep[*Board] {
-	return rkcyimpl.NewStep(BoardConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Board { return new(Board) })
+	return txn.TypedStep[*Board]{Step: txn.Step{
+		Concern: BoardConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Board { return new(Board) }}
 }
 
 // BoardCalls calls the commands of Board instances within a function.
@@ -493,12 +610,19 @@ func (c BoardCalls) Trusted() BoardCalls { return BoardCalls{rkcyimpl.Trusted(c.
 
 // Create calls the step BoardCreate.
 func (c BoardCalls) Create(in *Board) txn.Future[*Board] {
-	return txn.Call(c.tx, BoardCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: BoardConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Board { return new(Board) })
 }
 
 // Read calls the step BoardRead.
 func (c BoardCalls) Read(id string) txn.Future[*Board] {
-	return txn.Call(c.tx, BoardRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: BoardConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Board { return new(Board) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -514,22 +638,36 @@ func (c BoardCalls) Edit(id string, change func(*Board) error) txn.Future[*Board
 
 // Update calls the step BoardUpdate.
 func (c BoardCalls) Update(in *Board, paths ...string) txn.Future[*Board] {
-	return txn.Call(c.tx, BoardUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: BoardConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Board { return new(Board) })
 }
 
 // Upsert calls the step BoardUpsert.
 func (c BoardCalls) Upsert(in *Board, paths ...string) txn.Future[*Board] {
-	return txn.Call(c.tx, BoardUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: BoardConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Board { return new(Board) })
 }
 
 // Ensure calls the step BoardEnsure.
 func (c BoardCalls) Ensure(in *Board) txn.Future[*Board] {
-	return txn.Call(c.tx, BoardEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: BoardConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Board { return new(Board) })
 }
 
 // Delete calls the step BoardDelete.
 func (c BoardCalls) Delete(id string) txn.Future[*Board] {
-	return txn.Call(c.tx, BoardDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: BoardConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Board { return new(Board) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Board; see txn.ScheduleCall.
@@ -615,33 +753,54 @@ const LedgerConcern = "ledger"
 
 // LedgerCreate returns a step that creates in. Its result is the new instance.
 func LedgerCreate(in *Ledger) txn.TypedStep[*Ledger] {
-	return rkcyimpl.NewStep(LedgerConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Ledger { return new(Ledger) })
+	return txn.TypedStep[*Ledger]{Step: txn.Step{
+		Concern: LedgerConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Ledger { return new(Ledger) }}
 }
 
 // LedgerRead returns a step that reads the Ledger with the given id.
 func LedgerRead(id string) txn.TypedStep[*Ledger] {
-	return rkcyimpl.NewStep(LedgerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Ledger { return new(Ledger) })
+	return txn.TypedStep[*Ledger]{Step: txn.Step{
+		Concern: LedgerConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Ledger { return new(Ledger) }}
 }
 
 // LedgerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Ledger.
 func LedgerUpdate(in *Ledger, paths ...string) txn.TypedStep[*Ledger] {
-	return rkcyimpl.NewStep(LedgerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
+	return txn.TypedStep[*Ledger]{Step: txn.Step{
+		Concern: LedgerConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Ledger { return new(Ledger) }}
 }
 
 // LedgerUpsert returns a step that creates in if it does not exist, and is otherwise like LedgerUpdate.
 func LedgerUpsert(in *Ledger, paths ...string) txn.TypedStep[*Ledger] {
-	return rkcyimpl.NewStep(LedgerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
+	return txn.TypedStep[*Ledger]{Step: txn.Step{
+		Concern: LedgerConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Ledger { return new(Ledger) }}
 }
 
 // LedgerEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func LedgerEnsure(in *Ledger) txn.TypedStep[*Ledger] {
-	return rkcyimpl.NewStep(LedgerConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Ledger { return new(Ledger) })
+	return txn.TypedStep[*Ledger]{Step: txn.Step{
+		Concern: LedgerConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Ledger { return new(Ledger) }}
 }
 
 // LedgerDelete returns a step that deletes the Ledger with the given id. Its result is the deleted instance.
 func LedgerDelete(id string) txn.TypedStep[*Ledger] {
-	return rkcyimpl.NewStep(LedgerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Ledger { return new(Ledger) })
+	return txn.TypedStep[*Ledger]{Step: txn.Step{
+		Concern: LedgerConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Ledger { return new(Ledger) }}
 }
 
 // LedgerCalls calls the commands of Ledger instances within a function.
@@ -658,12 +817,19 @@ func (c LedgerCalls) Trusted() LedgerCalls { return LedgerCalls{rkcyimpl.Trusted
 
 // Create calls the step LedgerCreate.
 func (c LedgerCalls) Create(in *Ledger) txn.Future[*Ledger] {
-	return txn.Call(c.tx, LedgerCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: LedgerConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Ledger { return new(Ledger) })
 }
 
 // Read calls the step LedgerRead.
 func (c LedgerCalls) Read(id string) txn.Future[*Ledger] {
-	return txn.Call(c.tx, LedgerRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: LedgerConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Ledger { return new(Ledger) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -679,22 +845,36 @@ func (c LedgerCalls) Edit(id string, change func(*Ledger) error) txn.Future[*Led
 
 // Update calls the step LedgerUpdate.
 func (c LedgerCalls) Update(in *Ledger, paths ...string) txn.Future[*Ledger] {
-	return txn.Call(c.tx, LedgerUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: LedgerConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Ledger { return new(Ledger) })
 }
 
 // Upsert calls the step LedgerUpsert.
 func (c LedgerCalls) Upsert(in *Ledger, paths ...string) txn.Future[*Ledger] {
-	return txn.Call(c.tx, LedgerUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: LedgerConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Ledger { return new(Ledger) })
 }
 
 // Ensure calls the step LedgerEnsure.
 func (c LedgerCalls) Ensure(in *Ledger) txn.Future[*Ledger] {
-	return txn.Call(c.tx, LedgerEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: LedgerConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Ledger { return new(Ledger) })
 }
 
 // Delete calls the step LedgerDelete.
 func (c LedgerCalls) Delete(id string) txn.Future[*Ledger] {
-	return txn.Call(c.tx, LedgerDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: LedgerConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Ledger { return new(Ledger) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Ledger; see txn.ScheduleCall.
@@ -902,7 +1082,10 @@ func (*officeEdge) stepReadNote(in *Ref) (none txn.TypedStep[*Note], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Note { return new(Note) }).AsCaller(), nil
+	return txn.TypedStep[*Note]{Step: txn.Step{
+		Concern: NoteConcern, Key: in.GetId(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Note { return new(Note) }}.AsCaller(), nil
 }
 
 func (s *officeEdge) UpdateNote(ctx context.Context, in *UpdateNoteRequest) (*Note, error) {
@@ -928,7 +1111,12 @@ func (*officeEdge) stepDeleteNote(in *Ref) (none txn.TypedStep[*Note], _ error) 
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Note { return new(Note) }).AsCaller(), nil
+	return txn.TypedStep[*Note]{Step: txn.Step{
+		Concern: NoteConcern, Key: in.GetId(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Note { return new(Note) }}.AsCaller(), nil
 }
 
 func (s *officeEdge) ReadSalary(ctx context.Context, in *Ref) (*Text, error) {
@@ -939,7 +1127,10 @@ func (*officeEdge) stepReadSalary(in *Ref) (none txn.TypedStep[*Text], _ error) 
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(ProfileConcern, in.GetId(), "Salary", v1.Access_ACCESS_READ, rkcyimpl.Payload(new(Text), in), func() *Text { return new(Text) }).AsCaller(), nil
+	return txn.TypedStep[*Text]{Step: txn.Step{
+		Concern: ProfileConcern, Key: in.GetId(), Command: "Salary",
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.Payload(new(Text), in),
+	}, NewResult: func() *Text { return new(Text) }}.AsCaller(), nil
 }
 
 func (s *officeEdge) ShowProfile(ctx context.Context, in *Ref) (*Profile, error) {

@@ -21,33 +21,54 @@ const EmployeeConcern = "employee"
 
 // EmployeeCreate returns a step that creates in. Its result is the new instance.
 func EmployeeCreate(in *Employee) txn.TypedStep[*Employee] {
-	return rkcyimpl.NewStep(EmployeeConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Employee { return new(Employee) })
+	return txn.TypedStep[*Employee]{Step: txn.Step{
+		Concern: EmployeeConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Employee { return new(Employee) }}
 }
 
 // EmployeeRead returns a step that reads the Employee with the given id.
 func EmployeeRead(id string) txn.TypedStep[*Employee] {
-	return rkcyimpl.NewStep(EmployeeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Employee { return new(Employee) })
+	return txn.TypedStep[*Employee]{Step: txn.Step{
+		Concern: EmployeeConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Employee { return new(Employee) }}
 }
 
 // EmployeeUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Employee.
 func EmployeeUpdate(in *Employee, paths ...string) txn.TypedStep[*Employee] {
-	return rkcyimpl.NewStep(EmployeeConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Employee { return new(Employee) })
+	return txn.TypedStep[*Employee]{Step: txn.Step{
+		Concern: EmployeeConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Employee { return new(Employee) }}
 }
 
 // EmployeeUpsert returns a step that creates in if it does not exist, and is otherwise like EmployeeUpdate.
 func EmployeeUpsert(in *Employee, paths ...string) txn.TypedStep[*Employee] {
-	return rkcyimpl.NewStep(EmployeeConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Employee { return new(Employee) })
+	return txn.TypedStep[*Employee]{Step: txn.Step{
+		Concern: EmployeeConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Employee { return new(Employee) }}
 }
 
 // EmployeeEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func EmployeeEnsure(in *Employee) txn.TypedStep[*Employee] {
-	return rkcyimpl.NewStep(EmployeeConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Employee { return new(Employee) })
+	return txn.TypedStep[*Employee]{Step: txn.Step{
+		Concern: EmployeeConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Employee { return new(Employee) }}
 }
 
 // EmployeeDelete returns a step that deletes the Employee with the given id. Its result is the deleted instance.
 func EmployeeDelete(id string) txn.TypedStep[*Employee] {
-	return rkcyimpl.NewStep(EmployeeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Employee { return new(Employee) })
+	return txn.TypedStep[*Employee]{Step: txn.Step{
+		Concern: EmployeeConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Employee { return new(Employee) }}
 }
 
 // EmployeeCalls calls the commands of Employee instances within a function.
@@ -64,12 +85,19 @@ func (c EmployeeCalls) Trusted() EmployeeCalls { return EmployeeCalls{rkcyimpl.T
 
 // Create calls the step EmployeeCreate.
 func (c EmployeeCalls) Create(in *Employee) txn.Future[*Employee] {
-	return txn.Call(c.tx, EmployeeCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EmployeeConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Employee { return new(Employee) })
 }
 
 // Read calls the step EmployeeRead.
 func (c EmployeeCalls) Read(id string) txn.Future[*Employee] {
-	return txn.Call(c.tx, EmployeeRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EmployeeConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Employee { return new(Employee) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -85,22 +113,36 @@ func (c EmployeeCalls) Edit(id string, change func(*Employee) error) txn.Future[
 
 // Update calls the step EmployeeUpdate.
 func (c EmployeeCalls) Update(in *Employee, paths ...string) txn.Future[*Employee] {
-	return txn.Call(c.tx, EmployeeUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EmployeeConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Employee { return new(Employee) })
 }
 
 // Upsert calls the step EmployeeUpsert.
 func (c EmployeeCalls) Upsert(in *Employee, paths ...string) txn.Future[*Employee] {
-	return txn.Call(c.tx, EmployeeUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EmployeeConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Employee { return new(Employee) })
 }
 
 // Ensure calls the step EmployeeEnsure.
 func (c EmployeeCalls) Ensure(in *Employee) txn.Future[*Employee] {
-	return txn.Call(c.tx, EmployeeEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EmployeeConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Employee { return new(Employee) })
 }
 
 // Delete calls the step EmployeeDelete.
 func (c EmployeeCalls) Delete(id string) txn.Future[*Employee] {
-	return txn.Call(c.tx, EmployeeDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EmployeeConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Employee { return new(Employee) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Employee; see txn.ScheduleCall.
@@ -245,7 +287,10 @@ func (*payrollEdge) stepReadEmployee(in *Ref) (none txn.TypedStep[*Employee], _ 
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(EmployeeConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Employee { return new(Employee) }).AsCaller(), nil
+	return txn.TypedStep[*Employee]{Step: txn.Step{
+		Concern: EmployeeConcern, Key: in.GetId(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Employee { return new(Employee) }}.AsCaller(), nil
 }
 
 func (s *payrollEdge) UpdateEmployee(ctx context.Context, in *UpdateEmployeeRequest) (*Employee, error) {

@@ -17,43 +17,72 @@ const ProfileConcern = "profile"
 
 // ProfileCreate returns a step that creates in. Its result is the new instance.
 func ProfileCreate(in *Profile) txn.TypedStep[*Profile] {
-	return rkcyimpl.NewStep(ProfileConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Profile { return new(Profile) })
+	return txn.TypedStep[*Profile]{Step: txn.Step{
+		Concern: ProfileConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Profile { return new(Profile) }}
 }
 
 // ProfileRead returns a step that reads the Profile with the given id.
 func ProfileRead(id string) txn.TypedStep[*Profile] {
-	return rkcyimpl.NewStep(ProfileConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Profile { return new(Profile) })
+	return txn.TypedStep[*Profile]{Step: txn.Step{
+		Concern: ProfileConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Profile { return new(Profile) }}
 }
 
 // ProfileUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Profile.
 func ProfileUpdate(in *Profile, paths ...string) txn.TypedStep[*Profile] {
-	return rkcyimpl.NewStep(ProfileConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Profile { return new(Profile) })
+	return txn.TypedStep[*Profile]{Step: txn.Step{
+		Concern: ProfileConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Profile { return new(Profile) }}
 }
 
 // ProfileUpsert returns a step that creates in if it does not exist, and is otherwise like ProfileUpdate.
 func ProfileUpsert(in *Profile, paths ...string) txn.TypedStep[*Profile] {
-	return rkcyimpl.NewStep(ProfileConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Profile { return new(Profile) })
+	return txn.TypedStep[*Profile]{Step: txn.Step{
+		Concern: ProfileConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Profile { return new(Profile) }}
 }
 
 // ProfileEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ProfileEnsure(in *Profile) txn.TypedStep[*Profile] {
-	return rkcyimpl.NewStep(ProfileConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Profile { return new(Profile) })
+	return txn.TypedStep[*Profile]{Step: txn.Step{
+		Concern: ProfileConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Profile { return new(Profile) }}
 }
 
 // ProfileDelete returns a step that deletes the Profile with the given id. Its result is the deleted instance.
 func ProfileDelete(id string) txn.TypedStep[*Profile] {
-	return rkcyimpl.NewStep(ProfileConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Profile { return new(Profile) })
+	return txn.TypedStep[*Profile]{Step: txn.Step{
+		Concern: ProfileConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Profile { return new(Profile) }}
 }
 
 // ProfileDebit returns a step that runs Debit on the Profile with the given id.
 func ProfileDebit(id string, in *Amount) txn.TypedStep[*Amount] {
-	return rkcyimpl.NewStep(ProfileConcern, id, "Debit", v1.Access_ACCESS_WRITE, in, func() *Amount { return new(Amount) }).CompensatedBy("Refund")
+	return txn.TypedStep[*Amount]{Step: txn.Step{
+		Concern: ProfileConcern, Key: id, Command: "Debit",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: "Refund",
+	}, NewResult: func() *Amount { return new(Amount) }}
 }
 
 // ProfileRefund returns a step that runs Refund on the Profile with the given id.
 func ProfileRefund(id string, in *Amount) txn.TypedStep[*Amount] {
-	return rkcyimpl.NewStep(ProfileConcern, id, "Refund", v1.Access_ACCESS_WRITE, in, func() *Amount { return new(Amount) }).WithoutCompensation()
+	return txn.TypedStep[*Amount]{Step: txn.Step{
+		Concern: ProfileConcern, Key: id, Command: "Refund",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+	}, NewResult: func() *Amount { return new(Amount) }}
 }
 
 // ProfileCalls calls the commands of Profile instances within a function.
@@ -70,12 +99,19 @@ func (c ProfileCalls) Trusted() ProfileCalls { return ProfileCalls{rkcyimpl.Trus
 
 // Create calls the step ProfileCreate.
 func (c ProfileCalls) Create(in *Profile) txn.Future[*Profile] {
-	return txn.Call(c.tx, ProfileCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProfileConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Profile { return new(Profile) })
 }
 
 // Read calls the step ProfileRead.
 func (c ProfileCalls) Read(id string) txn.Future[*Profile] {
-	return txn.Call(c.tx, ProfileRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProfileConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Profile { return new(Profile) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -91,22 +127,36 @@ func (c ProfileCalls) Edit(id string, change func(*Profile) error) txn.Future[*P
 
 // Update calls the step ProfileUpdate.
 func (c ProfileCalls) Update(in *Profile, paths ...string) txn.Future[*Profile] {
-	return txn.Call(c.tx, ProfileUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProfileConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Profile { return new(Profile) })
 }
 
 // Upsert calls the step ProfileUpsert.
 func (c ProfileCalls) Upsert(in *Profile, paths ...string) txn.Future[*Profile] {
-	return txn.Call(c.tx, ProfileUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProfileConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Profile { return new(Profile) })
 }
 
 // Ensure calls the step ProfileEnsure.
 func (c ProfileCalls) Ensure(in *Profile) txn.Future[*Profile] {
-	return txn.Call(c.tx, ProfileEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProfileConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Profile { return new(Profile) })
 }
 
 // Delete calls the step ProfileDelete.
 func (c ProfileCalls) Delete(id string) txn.Future[*Profile] {
-	return txn.Call(c.tx, ProfileDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProfileConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Profile { return new(Profile) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Profile; see txn.ScheduleCall.
@@ -121,12 +171,20 @@ func (c ProfileCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 
 // Debit calls the step ProfileDebit.
 func (c ProfileCalls) Debit(id string, in *Amount) txn.Future[*Amount] {
-	return txn.Call(c.tx, ProfileDebit(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProfileConcern, Key: id, Command: "Debit",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: "Refund",
+	}), func() *Amount { return new(Amount) })
 }
 
 // Refund calls the step ProfileRefund.
 func (c ProfileCalls) Refund(id string, in *Amount) txn.Future[*Amount] {
-	return txn.Call(c.tx, ProfileRefund(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ProfileConcern, Key: id, Command: "Refund",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+	}), func() *Amount { return new(Amount) })
 }
 
 // ProfileHandler implements the Concern's commands. Its methods are called concurrently for different

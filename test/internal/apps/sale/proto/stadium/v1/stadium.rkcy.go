@@ -23,33 +23,54 @@ const EventConcern = "event"
 
 // EventCreate returns a step that creates in. Its result is the new instance.
 func EventCreate(in *Event) txn.TypedStep[*Event] {
-	return rkcyimpl.NewStep(EventConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Event { return new(Event) })
+	return txn.TypedStep[*Event]{Step: txn.Step{
+		Concern: EventConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Event { return new(Event) }}
 }
 
 // EventRead returns a step that reads the Event with the given id.
 func EventRead(id string) txn.TypedStep[*Event] {
-	return rkcyimpl.NewStep(EventConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Event { return new(Event) })
+	return txn.TypedStep[*Event]{Step: txn.Step{
+		Concern: EventConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Event { return new(Event) }}
 }
 
 // EventUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Event.
 func EventUpdate(in *Event, paths ...string) txn.TypedStep[*Event] {
-	return rkcyimpl.NewStep(EventConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Event { return new(Event) })
+	return txn.TypedStep[*Event]{Step: txn.Step{
+		Concern: EventConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Event { return new(Event) }}
 }
 
 // EventUpsert returns a step that creates in if it does not exist, and is otherwise like EventUpdate.
 func EventUpsert(in *Event, paths ...string) txn.TypedStep[*Event] {
-	return rkcyimpl.NewStep(EventConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Event { return new(Event) })
+	return txn.TypedStep[*Event]{Step: txn.Step{
+		Concern: EventConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Event { return new(Event) }}
 }
 
 // EventEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func EventEnsure(in *Event) txn.TypedStep[*Event] {
-	return rkcyimpl.NewStep(EventConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Event { return new(Event) })
+	return txn.TypedStep[*Event]{Step: txn.Step{
+		Concern: EventConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Event { return new(Event) }}
 }
 
 // EventDelete returns a step that deletes the Event with the given id. Its result is the deleted instance.
 func EventDelete(id string) txn.TypedStep[*Event] {
-	return rkcyimpl.NewStep(EventConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Event { return new(Event) })
+	return txn.TypedStep[*Event]{Step: txn.Step{
+		Concern: EventConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Event { return new(Event) }}
 }
 
 // EventCalls calls the commands of Event instances within a function.
@@ -66,12 +87,19 @@ func (c EventCalls) Trusted() EventCalls { return EventCalls{rkcyimpl.Trusted(c.
 
 // Create calls the step EventCreate.
 func (c EventCalls) Create(in *Event) txn.Future[*Event] {
-	return txn.Call(c.tx, EventCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EventConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Event { return new(Event) })
 }
 
 // Read calls the step EventRead.
 func (c EventCalls) Read(id string) txn.Future[*Event] {
-	return txn.Call(c.tx, EventRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EventConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Event { return new(Event) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -87,22 +115,36 @@ func (c EventCalls) Edit(id string, change func(*Event) error) txn.Future[*Event
 
 // Update calls the step EventUpdate.
 func (c EventCalls) Update(in *Event, paths ...string) txn.Future[*Event] {
-	return txn.Call(c.tx, EventUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EventConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Event { return new(Event) })
 }
 
 // Upsert calls the step EventUpsert.
 func (c EventCalls) Upsert(in *Event, paths ...string) txn.Future[*Event] {
-	return txn.Call(c.tx, EventUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EventConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Event { return new(Event) })
 }
 
 // Ensure calls the step EventEnsure.
 func (c EventCalls) Ensure(in *Event) txn.Future[*Event] {
-	return txn.Call(c.tx, EventEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EventConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Event { return new(Event) })
 }
 
 // Delete calls the step EventDelete.
 func (c EventCalls) Delete(id string) txn.Future[*Event] {
-	return txn.Call(c.tx, EventDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: EventConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Event { return new(Event) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Event; see txn.ScheduleCall.
@@ -182,38 +224,62 @@ const SectionConcern = "section"
 
 // SectionCreate returns a step that creates in. Its result is the new instance.
 func SectionCreate(in *Section) txn.TypedStep[*Section] {
-	return rkcyimpl.NewStep(SectionConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Section { return new(Section) })
+	return txn.TypedStep[*Section]{Step: txn.Step{
+		Concern: SectionConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Section { return new(Section) }}
 }
 
 // SectionRead returns a step that reads the Section with the given id.
 func SectionRead(id string) txn.TypedStep[*Section] {
-	return rkcyimpl.NewStep(SectionConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Section { return new(Section) })
+	return txn.TypedStep[*Section]{Step: txn.Step{
+		Concern: SectionConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Section { return new(Section) }}
 }
 
 // SectionUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Section.
 func SectionUpdate(in *Section, paths ...string) txn.TypedStep[*Section] {
-	return rkcyimpl.NewStep(SectionConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Section { return new(Section) })
+	return txn.TypedStep[*Section]{Step: txn.Step{
+		Concern: SectionConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Section { return new(Section) }}
 }
 
 // SectionUpsert returns a step that creates in if it does not exist, and is otherwise like SectionUpdate.
 func SectionUpsert(in *Section, paths ...string) txn.TypedStep[*Section] {
-	return rkcyimpl.NewStep(SectionConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Section { return new(Section) })
+	return txn.TypedStep[*Section]{Step: txn.Step{
+		Concern: SectionConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Section { return new(Section) }}
 }
 
 // SectionEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func SectionEnsure(in *Section) txn.TypedStep[*Section] {
-	return rkcyimpl.NewStep(SectionConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Section { return new(Section) })
+	return txn.TypedStep[*Section]{Step: txn.Step{
+		Concern: SectionConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Section { return new(Section) }}
 }
 
 // SectionDelete returns a step that deletes the Section with the given id. Its result is the deleted instance.
 func SectionDelete(id string) txn.TypedStep[*Section] {
-	return rkcyimpl.NewStep(SectionConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Section { return new(Section) })
+	return txn.TypedStep[*Section]{Step: txn.Step{
+		Concern: SectionConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Section { return new(Section) }}
 }
 
 // SectionAddFree returns a step that runs AddFree on the Section with the given id.
 func SectionAddFree(id string, in *Count) txn.TypedStep[*Section] {
-	return rkcyimpl.NewStep(SectionConcern, id, "AddFree", v1.Access_ACCESS_WRITE, in, func() *Section { return new(Section) })
+	return txn.TypedStep[*Section]{Step: txn.Step{
+		Concern: SectionConcern, Key: id, Command: "AddFree",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Section { return new(Section) }}
 }
 
 // SectionCalls calls the commands of Section instances within a function.
@@ -230,12 +296,19 @@ func (c SectionCalls) Trusted() SectionCalls { return SectionCalls{rkcyimpl.Trus
 
 // Create calls the step SectionCreate.
 func (c SectionCalls) Create(in *Section) txn.Future[*Section] {
-	return txn.Call(c.tx, SectionCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SectionConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Section { return new(Section) })
 }
 
 // Read calls the step SectionRead.
 func (c SectionCalls) Read(id string) txn.Future[*Section] {
-	return txn.Call(c.tx, SectionRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SectionConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Section { return new(Section) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -251,22 +324,36 @@ func (c SectionCalls) Edit(id string, change func(*Section) error) txn.Future[*S
 
 // Update calls the step SectionUpdate.
 func (c SectionCalls) Update(in *Section, paths ...string) txn.Future[*Section] {
-	return txn.Call(c.tx, SectionUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SectionConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Section { return new(Section) })
 }
 
 // Upsert calls the step SectionUpsert.
 func (c SectionCalls) Upsert(in *Section, paths ...string) txn.Future[*Section] {
-	return txn.Call(c.tx, SectionUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SectionConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Section { return new(Section) })
 }
 
 // Ensure calls the step SectionEnsure.
 func (c SectionCalls) Ensure(in *Section) txn.Future[*Section] {
-	return txn.Call(c.tx, SectionEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SectionConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Section { return new(Section) })
 }
 
 // Delete calls the step SectionDelete.
 func (c SectionCalls) Delete(id string) txn.Future[*Section] {
-	return txn.Call(c.tx, SectionDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SectionConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Section { return new(Section) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Section; see txn.ScheduleCall.
@@ -281,7 +368,10 @@ func (c SectionCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 
 // AddFree calls the step SectionAddFree.
 func (c SectionCalls) AddFree(id string, in *Count) txn.Future[*Section] {
-	return txn.Call(c.tx, SectionAddFree(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SectionConcern, Key: id, Command: "AddFree",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Section { return new(Section) })
 }
 
 // ByEventId returns the Section instances that refer to the given Event, ordered by key.
@@ -390,43 +480,70 @@ const RowConcern = "row"
 
 // RowCreate returns a step that creates in. Its result is the new instance.
 func RowCreate(in *Row) txn.TypedStep[*Row] {
-	return rkcyimpl.NewStep(RowConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Row { return new(Row) })
+	return txn.TypedStep[*Row]{Step: txn.Step{
+		Concern: RowConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Row { return new(Row) }}
 }
 
 // RowRead returns a step that reads the Row with the given id.
 func RowRead(id string) txn.TypedStep[*Row] {
-	return rkcyimpl.NewStep(RowConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Row { return new(Row) })
+	return txn.TypedStep[*Row]{Step: txn.Step{
+		Concern: RowConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Row { return new(Row) }}
 }
 
 // RowUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Row.
 func RowUpdate(in *Row, paths ...string) txn.TypedStep[*Row] {
-	return rkcyimpl.NewStep(RowConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Row { return new(Row) })
+	return txn.TypedStep[*Row]{Step: txn.Step{
+		Concern: RowConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Row { return new(Row) }}
 }
 
 // RowUpsert returns a step that creates in if it does not exist, and is otherwise like RowUpdate.
 func RowUpsert(in *Row, paths ...string) txn.TypedStep[*Row] {
-	return rkcyimpl.NewStep(RowConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Row { return new(Row) })
+	return txn.TypedStep[*Row]{Step: txn.Step{
+		Concern: RowConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Row { return new(Row) }}
 }
 
 // RowEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func RowEnsure(in *Row) txn.TypedStep[*Row] {
-	return rkcyimpl.NewStep(RowConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Row { return new(Row) })
+	return txn.TypedStep[*Row]{Step: txn.Step{
+		Concern: RowConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Row { return new(Row) }}
 }
 
 // RowDelete returns a step that deletes the Row with the given id. Its result is the deleted instance.
 func RowDelete(id string) txn.TypedStep[*Row] {
-	return rkcyimpl.NewStep(RowConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Row { return new(Row) })
+	return txn.TypedStep[*Row]{Step: txn.Step{
+		Concern: RowConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Row { return new(Row) }}
 }
 
 // RowTake returns a step that runs Take on the Row with the given id.
 func RowTake(id string, in *Count) txn.TypedStep[*Span] {
-	return rkcyimpl.NewStep(RowConcern, id, "Take", v1.Access_ACCESS_WRITE, in, func() *Span { return new(Span) })
+	return txn.TypedStep[*Span]{Step: txn.Step{
+		Concern: RowConcern, Key: id, Command: "Take",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Span { return new(Span) }}
 }
 
 // RowGive returns a step that runs Give on the Row with the given id.
 func RowGive(id string, in *Span) txn.TypedStep[*Row] {
-	return rkcyimpl.NewStep(RowConcern, id, "Give", v1.Access_ACCESS_WRITE, in, func() *Row { return new(Row) })
+	return txn.TypedStep[*Row]{Step: txn.Step{
+		Concern: RowConcern, Key: id, Command: "Give",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Row { return new(Row) }}
 }
 
 // RowCalls calls the commands of Row instances within a function.
@@ -443,12 +560,19 @@ func (c RowCalls) Trusted() RowCalls { return RowCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step RowCreate.
 func (c RowCalls) Create(in *Row) txn.Future[*Row] {
-	return txn.Call(c.tx, RowCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RowConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Row { return new(Row) })
 }
 
 // Read calls the step RowRead.
 func (c RowCalls) Read(id string) txn.Future[*Row] {
-	return txn.Call(c.tx, RowRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RowConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Row { return new(Row) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -464,22 +588,36 @@ func (c RowCalls) Edit(id string, change func(*Row) error) txn.Future[*Row] {
 
 // Update calls the step RowUpdate.
 func (c RowCalls) Update(in *Row, paths ...string) txn.Future[*Row] {
-	return txn.Call(c.tx, RowUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RowConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Row { return new(Row) })
 }
 
 // Upsert calls the step RowUpsert.
 func (c RowCalls) Upsert(in *Row, paths ...string) txn.Future[*Row] {
-	return txn.Call(c.tx, RowUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RowConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Row { return new(Row) })
 }
 
 // Ensure calls the step RowEnsure.
 func (c RowCalls) Ensure(in *Row) txn.Future[*Row] {
-	return txn.Call(c.tx, RowEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RowConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Row { return new(Row) })
 }
 
 // Delete calls the step RowDelete.
 func (c RowCalls) Delete(id string) txn.Future[*Row] {
-	return txn.Call(c.tx, RowDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RowConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Row { return new(Row) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Row; see txn.ScheduleCall.
@@ -494,12 +632,18 @@ func (c RowCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 
 // Take calls the step RowTake.
 func (c RowCalls) Take(id string, in *Count) txn.Future[*Span] {
-	return txn.Call(c.tx, RowTake(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RowConcern, Key: id, Command: "Take",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Span { return new(Span) })
 }
 
 // Give calls the step RowGive.
 func (c RowCalls) Give(id string, in *Span) txn.Future[*Row] {
-	return txn.Call(c.tx, RowGive(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: RowConcern, Key: id, Command: "Give",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Row { return new(Row) })
 }
 
 var index_row_fitting = column.NewIndex(new(Row), 0)
@@ -609,33 +753,54 @@ const SeatConcern = "seat"
 
 // SeatCreate returns a step that creates in. Its result is the new instance.
 func SeatCreate(in *Seat) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatRead returns a step that reads the Seat with the given id.
 func SeatRead(id string) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Seat.
 func SeatUpdate(in *Seat, paths ...string) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatUpsert returns a step that creates in if it does not exist, and is otherwise like SeatUpdate.
 func SeatUpsert(in *Seat, paths ...string) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func SeatEnsure(in *Seat) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatDelete returns a step that deletes the Seat with the given id. Its result is the deleted instance.
 func SeatDelete(id string) txn.TypedStep[*Seat] {
-	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Seat { return new(Seat) })
+	return txn.TypedStep[*Seat]{Step: txn.Step{
+		Concern: SeatConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Seat { return new(Seat) }}
 }
 
 // SeatCalls calls the commands of Seat instances within a function.
@@ -652,12 +817,19 @@ func (c SeatCalls) Trusted() SeatCalls { return SeatCalls{rkcyimpl.Trusted(c.tx)
 
 // Create calls the step SeatCreate.
 func (c SeatCalls) Create(in *Seat) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Seat { return new(Seat) })
 }
 
 // Read calls the step SeatRead.
 func (c SeatCalls) Read(id string) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Seat { return new(Seat) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -673,22 +845,36 @@ func (c SeatCalls) Edit(id string, change func(*Seat) error) txn.Future[*Seat] {
 
 // Update calls the step SeatUpdate.
 func (c SeatCalls) Update(in *Seat, paths ...string) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Seat { return new(Seat) })
 }
 
 // Upsert calls the step SeatUpsert.
 func (c SeatCalls) Upsert(in *Seat, paths ...string) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Seat { return new(Seat) })
 }
 
 // Ensure calls the step SeatEnsure.
 func (c SeatCalls) Ensure(in *Seat) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Seat { return new(Seat) })
 }
 
 // Delete calls the step SeatDelete.
 func (c SeatCalls) Delete(id string) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: SeatConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Seat { return new(Seat) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Seat; see txn.ScheduleCall.
@@ -769,53 +955,91 @@ const OrderConcern = "order"
 
 // OrderCreate returns a step that creates in. Its result is the new instance.
 func OrderCreate(in *Order) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderRead returns a step that reads the Order with the given id.
 func OrderRead(id string) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Order.
 func OrderUpdate(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderUpsert returns a step that creates in if it does not exist, and is otherwise like OrderUpdate.
 func OrderUpsert(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func OrderEnsure(in *Order) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderDelete returns a step that deletes the Order with the given id. Its result is the deleted instance.
 func OrderDelete(id string) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderClaim returns a step that runs Claim on the Order with the given id.
 func OrderClaim(id string, in *Card) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id, "Claim", v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) }).CompensatedBy("Unclaim")
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: id, Command: "Claim",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: "Unclaim",
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderUnclaim returns a step that runs Unclaim on the Order with the given id.
 func OrderUnclaim(id string, in *Card) txn.TypedStep[*Order] {
-	return rkcyimpl.NewStep(OrderConcern, id, "Unclaim", v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return txn.TypedStep[*Order]{Step: txn.Step{
+		Concern: OrderConcern, Key: id, Command: "Unclaim",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Order { return new(Order) }}
 }
 
 // OrderCharge returns a step that runs Charge on the Order with the given id.
 func OrderCharge(id string, in *Card) txn.TypedStep[*Payment] {
-	return rkcyimpl.AsExternal(rkcyimpl.NewStep(OrderConcern, id, "Charge", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).CompensatedBy("Refund"))
+	return txn.TypedStep[*Payment]{Step: txn.Step{
+		Concern: OrderConcern, Key: id, Command: "Charge",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: "Refund",
+		IsExternal:   true,
+	}, NewResult: func() *Payment { return new(Payment) }}
 }
 
 // OrderRefund returns a step that runs Refund on the Order with the given id.
 func OrderRefund(id string, in *Card) txn.TypedStep[*Payment] {
-	return rkcyimpl.AsExternal(rkcyimpl.NewStep(OrderConcern, id, "Refund", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).WithoutCompensation())
+	return txn.TypedStep[*Payment]{Step: txn.Step{
+		Concern: OrderConcern, Key: id, Command: "Refund",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+		IsExternal:     true,
+	}, NewResult: func() *Payment { return new(Payment) }}
 }
 
 // OrderCalls calls the commands of Order instances within a function.
@@ -832,12 +1056,19 @@ func (c OrderCalls) Trusted() OrderCalls { return OrderCalls{rkcyimpl.Trusted(c.
 
 // Create calls the step OrderCreate.
 func (c OrderCalls) Create(in *Order) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Order { return new(Order) })
 }
 
 // Read calls the step OrderRead.
 func (c OrderCalls) Read(id string) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Order { return new(Order) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -853,22 +1084,36 @@ func (c OrderCalls) Edit(id string, change func(*Order) error) txn.Future[*Order
 
 // Update calls the step OrderUpdate.
 func (c OrderCalls) Update(in *Order, paths ...string) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Order { return new(Order) })
 }
 
 // Upsert calls the step OrderUpsert.
 func (c OrderCalls) Upsert(in *Order, paths ...string) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Order { return new(Order) })
 }
 
 // Ensure calls the step OrderEnsure.
 func (c OrderCalls) Ensure(in *Order) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Order { return new(Order) })
 }
 
 // Delete calls the step OrderDelete.
 func (c OrderCalls) Delete(id string) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Order { return new(Order) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Order; see txn.ScheduleCall.
@@ -883,22 +1128,39 @@ func (c OrderCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 
 // Claim calls the step OrderClaim.
 func (c OrderCalls) Claim(id string, in *Card) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderClaim(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: id, Command: "Claim",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: "Unclaim",
+	}), func() *Order { return new(Order) })
 }
 
 // Unclaim calls the step OrderUnclaim.
 func (c OrderCalls) Unclaim(id string, in *Card) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderUnclaim(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: id, Command: "Unclaim",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Order { return new(Order) })
 }
 
 // Charge calls the step OrderCharge.
 func (c OrderCalls) Charge(id string, in *Card) txn.Future[*Payment] {
-	return txn.Call(c.tx, OrderCharge(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: id, Command: "Charge",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: "Refund",
+		IsExternal:   true,
+	}), func() *Payment { return new(Payment) })
 }
 
 // Refund calls the step OrderRefund.
 func (c OrderCalls) Refund(id string, in *Card) txn.Future[*Payment] {
-	return txn.Call(c.tx, OrderRefund(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrderConcern, Key: id, Command: "Refund",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+		IsExternal:     true,
+	}), func() *Payment { return new(Payment) })
 }
 
 var index_order_active = column.NewIndex(new(Order), 0)
@@ -1044,33 +1306,54 @@ const WaiterConcern = "waiter"
 
 // WaiterCreate returns a step that creates in. Its result is the new instance.
 func WaiterCreate(in *Waiter) txn.TypedStep[*Waiter] {
-	return rkcyimpl.NewStep(WaiterConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Waiter { return new(Waiter) })
+	return txn.TypedStep[*Waiter]{Step: txn.Step{
+		Concern: WaiterConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Waiter { return new(Waiter) }}
 }
 
 // WaiterRead returns a step that reads the Waiter with the given id.
 func WaiterRead(id string) txn.TypedStep[*Waiter] {
-	return rkcyimpl.NewStep(WaiterConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Waiter { return new(Waiter) })
+	return txn.TypedStep[*Waiter]{Step: txn.Step{
+		Concern: WaiterConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Waiter { return new(Waiter) }}
 }
 
 // WaiterUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Waiter.
 func WaiterUpdate(in *Waiter, paths ...string) txn.TypedStep[*Waiter] {
-	return rkcyimpl.NewStep(WaiterConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Waiter { return new(Waiter) })
+	return txn.TypedStep[*Waiter]{Step: txn.Step{
+		Concern: WaiterConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Waiter { return new(Waiter) }}
 }
 
 // WaiterUpsert returns a step that creates in if it does not exist, and is otherwise like WaiterUpdate.
 func WaiterUpsert(in *Waiter, paths ...string) txn.TypedStep[*Waiter] {
-	return rkcyimpl.NewStep(WaiterConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Waiter { return new(Waiter) })
+	return txn.TypedStep[*Waiter]{Step: txn.Step{
+		Concern: WaiterConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Waiter { return new(Waiter) }}
 }
 
 // WaiterEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func WaiterEnsure(in *Waiter) txn.TypedStep[*Waiter] {
-	return rkcyimpl.NewStep(WaiterConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Waiter { return new(Waiter) })
+	return txn.TypedStep[*Waiter]{Step: txn.Step{
+		Concern: WaiterConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Waiter { return new(Waiter) }}
 }
 
 // WaiterDelete returns a step that deletes the Waiter with the given id. Its result is the deleted instance.
 func WaiterDelete(id string) txn.TypedStep[*Waiter] {
-	return rkcyimpl.NewStep(WaiterConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Waiter { return new(Waiter) })
+	return txn.TypedStep[*Waiter]{Step: txn.Step{
+		Concern: WaiterConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Waiter { return new(Waiter) }}
 }
 
 // WaiterCalls calls the commands of Waiter instances within a function.
@@ -1087,12 +1370,19 @@ func (c WaiterCalls) Trusted() WaiterCalls { return WaiterCalls{rkcyimpl.Trusted
 
 // Create calls the step WaiterCreate.
 func (c WaiterCalls) Create(in *Waiter) txn.Future[*Waiter] {
-	return txn.Call(c.tx, WaiterCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WaiterConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Waiter { return new(Waiter) })
 }
 
 // Read calls the step WaiterRead.
 func (c WaiterCalls) Read(id string) txn.Future[*Waiter] {
-	return txn.Call(c.tx, WaiterRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WaiterConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Waiter { return new(Waiter) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -1108,22 +1398,36 @@ func (c WaiterCalls) Edit(id string, change func(*Waiter) error) txn.Future[*Wai
 
 // Update calls the step WaiterUpdate.
 func (c WaiterCalls) Update(in *Waiter, paths ...string) txn.Future[*Waiter] {
-	return txn.Call(c.tx, WaiterUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WaiterConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Waiter { return new(Waiter) })
 }
 
 // Upsert calls the step WaiterUpsert.
 func (c WaiterCalls) Upsert(in *Waiter, paths ...string) txn.Future[*Waiter] {
-	return txn.Call(c.tx, WaiterUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WaiterConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Waiter { return new(Waiter) })
 }
 
 // Ensure calls the step WaiterEnsure.
 func (c WaiterCalls) Ensure(in *Waiter) txn.Future[*Waiter] {
-	return txn.Call(c.tx, WaiterEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WaiterConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Waiter { return new(Waiter) })
 }
 
 // Delete calls the step WaiterDelete.
 func (c WaiterCalls) Delete(id string) txn.Future[*Waiter] {
-	return txn.Call(c.tx, WaiterDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WaiterConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Waiter { return new(Waiter) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Waiter; see txn.ScheduleCall.
@@ -1222,33 +1526,54 @@ const TicketConcern = "ticket"
 
 // TicketCreate returns a step that creates in. Its result is the new instance.
 func TicketCreate(in *Ticket) txn.TypedStep[*Ticket] {
-	return rkcyimpl.NewStep(TicketConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Ticket { return new(Ticket) })
+	return txn.TypedStep[*Ticket]{Step: txn.Step{
+		Concern: TicketConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Ticket { return new(Ticket) }}
 }
 
 // TicketRead returns a step that reads the Ticket with the given id.
 func TicketRead(id string) txn.TypedStep[*Ticket] {
-	return rkcyimpl.NewStep(TicketConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Ticket { return new(Ticket) })
+	return txn.TypedStep[*Ticket]{Step: txn.Step{
+		Concern: TicketConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Ticket { return new(Ticket) }}
 }
 
 // TicketUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Ticket.
 func TicketUpdate(in *Ticket, paths ...string) txn.TypedStep[*Ticket] {
-	return rkcyimpl.NewStep(TicketConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ticket { return new(Ticket) })
+	return txn.TypedStep[*Ticket]{Step: txn.Step{
+		Concern: TicketConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Ticket { return new(Ticket) }}
 }
 
 // TicketUpsert returns a step that creates in if it does not exist, and is otherwise like TicketUpdate.
 func TicketUpsert(in *Ticket, paths ...string) txn.TypedStep[*Ticket] {
-	return rkcyimpl.NewStep(TicketConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ticket { return new(Ticket) })
+	return txn.TypedStep[*Ticket]{Step: txn.Step{
+		Concern: TicketConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Ticket { return new(Ticket) }}
 }
 
 // TicketEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func TicketEnsure(in *Ticket) txn.TypedStep[*Ticket] {
-	return rkcyimpl.NewStep(TicketConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Ticket { return new(Ticket) })
+	return txn.TypedStep[*Ticket]{Step: txn.Step{
+		Concern: TicketConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Ticket { return new(Ticket) }}
 }
 
 // TicketDelete returns a step that deletes the Ticket with the given id. Its result is the deleted instance.
 func TicketDelete(id string) txn.TypedStep[*Ticket] {
-	return rkcyimpl.NewStep(TicketConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Ticket { return new(Ticket) })
+	return txn.TypedStep[*Ticket]{Step: txn.Step{
+		Concern: TicketConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Ticket { return new(Ticket) }}
 }
 
 // TicketCalls calls the commands of Ticket instances within a function.
@@ -1265,12 +1590,19 @@ func (c TicketCalls) Trusted() TicketCalls { return TicketCalls{rkcyimpl.Trusted
 
 // Create calls the step TicketCreate.
 func (c TicketCalls) Create(in *Ticket) txn.Future[*Ticket] {
-	return txn.Call(c.tx, TicketCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TicketConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Ticket { return new(Ticket) })
 }
 
 // Read calls the step TicketRead.
 func (c TicketCalls) Read(id string) txn.Future[*Ticket] {
-	return txn.Call(c.tx, TicketRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TicketConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Ticket { return new(Ticket) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -1286,22 +1618,36 @@ func (c TicketCalls) Edit(id string, change func(*Ticket) error) txn.Future[*Tic
 
 // Update calls the step TicketUpdate.
 func (c TicketCalls) Update(in *Ticket, paths ...string) txn.Future[*Ticket] {
-	return txn.Call(c.tx, TicketUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TicketConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Ticket { return new(Ticket) })
 }
 
 // Upsert calls the step TicketUpsert.
 func (c TicketCalls) Upsert(in *Ticket, paths ...string) txn.Future[*Ticket] {
-	return txn.Call(c.tx, TicketUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TicketConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Ticket { return new(Ticket) })
 }
 
 // Ensure calls the step TicketEnsure.
 func (c TicketCalls) Ensure(in *Ticket) txn.Future[*Ticket] {
-	return txn.Call(c.tx, TicketEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TicketConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Ticket { return new(Ticket) })
 }
 
 // Delete calls the step TicketDelete.
 func (c TicketCalls) Delete(id string) txn.Future[*Ticket] {
-	return txn.Call(c.tx, TicketDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TicketConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Ticket { return new(Ticket) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Ticket; see txn.ScheduleCall.

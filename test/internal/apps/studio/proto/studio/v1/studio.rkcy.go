@@ -48,33 +48,54 @@ func (x *Staffer) Key() StafferKey {
 
 // StafferCreate returns a step that creates in. Its result is the new instance.
 func StafferCreate(in *Staffer) txn.TypedStep[*Staffer] {
-	return rkcyimpl.NewStep(StafferConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Staffer { return new(Staffer) })
+	return txn.TypedStep[*Staffer]{Step: txn.Step{
+		Concern: StafferConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Staffer { return new(Staffer) }}
 }
 
 // StafferRead returns a step that reads the Staffer with the given id.
 func StafferRead(id StafferKey) txn.TypedStep[*Staffer] {
-	return rkcyimpl.NewStep(StafferConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Staffer { return new(Staffer) })
+	return txn.TypedStep[*Staffer]{Step: txn.Step{
+		Concern: StafferConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Staffer { return new(Staffer) }}
 }
 
 // StafferUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Staffer.
 func StafferUpdate(in *Staffer, paths ...string) txn.TypedStep[*Staffer] {
-	return rkcyimpl.NewStep(StafferConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Staffer { return new(Staffer) })
+	return txn.TypedStep[*Staffer]{Step: txn.Step{
+		Concern: StafferConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Staffer { return new(Staffer) }}
 }
 
 // StafferUpsert returns a step that creates in if it does not exist, and is otherwise like StafferUpdate.
 func StafferUpsert(in *Staffer, paths ...string) txn.TypedStep[*Staffer] {
-	return rkcyimpl.NewStep(StafferConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Staffer { return new(Staffer) })
+	return txn.TypedStep[*Staffer]{Step: txn.Step{
+		Concern: StafferConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Staffer { return new(Staffer) }}
 }
 
 // StafferEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func StafferEnsure(in *Staffer) txn.TypedStep[*Staffer] {
-	return rkcyimpl.NewStep(StafferConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Staffer { return new(Staffer) })
+	return txn.TypedStep[*Staffer]{Step: txn.Step{
+		Concern: StafferConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Staffer { return new(Staffer) }}
 }
 
 // StafferDelete returns a step that deletes the Staffer with the given id. Its result is the deleted instance.
 func StafferDelete(id StafferKey) txn.TypedStep[*Staffer] {
-	return rkcyimpl.NewStep(StafferConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Staffer { return new(Staffer) })
+	return txn.TypedStep[*Staffer]{Step: txn.Step{
+		Concern: StafferConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Staffer { return new(Staffer) }}
 }
 
 // StafferCalls calls the commands of Staffer instances within a function.
@@ -98,12 +119,19 @@ func (c StafferCalls) RequireRole(tenant string, roles ...Role) error {
 
 // Create calls the step StafferCreate.
 func (c StafferCalls) Create(in *Staffer) txn.Future[*Staffer] {
-	return txn.Call(c.tx, StafferCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StafferConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Staffer { return new(Staffer) })
 }
 
 // Read calls the step StafferRead.
 func (c StafferCalls) Read(id StafferKey) txn.Future[*Staffer] {
-	return txn.Call(c.tx, StafferRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StafferConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Staffer { return new(Staffer) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -119,22 +147,36 @@ func (c StafferCalls) Edit(id StafferKey, change func(*Staffer) error) txn.Futur
 
 // Update calls the step StafferUpdate.
 func (c StafferCalls) Update(in *Staffer, paths ...string) txn.Future[*Staffer] {
-	return txn.Call(c.tx, StafferUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StafferConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Staffer { return new(Staffer) })
 }
 
 // Upsert calls the step StafferUpsert.
 func (c StafferCalls) Upsert(in *Staffer, paths ...string) txn.Future[*Staffer] {
-	return txn.Call(c.tx, StafferUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StafferConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Staffer { return new(Staffer) })
 }
 
 // Ensure calls the step StafferEnsure.
 func (c StafferCalls) Ensure(in *Staffer) txn.Future[*Staffer] {
-	return txn.Call(c.tx, StafferEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StafferConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Staffer { return new(Staffer) })
 }
 
 // Delete calls the step StafferDelete.
 func (c StafferCalls) Delete(id StafferKey) txn.Future[*Staffer] {
-	return txn.Call(c.tx, StafferDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: StafferConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Staffer { return new(Staffer) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Staffer; see txn.ScheduleCall.
@@ -216,40 +258,64 @@ const BookingConcern = "booking"
 
 // BookingCreate returns a step that creates in. Its result is the new instance.
 func BookingCreate(in *Booking) txn.TypedStep[*Booking] {
-	return rkcyimpl.NewStep(BookingConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Booking { return new(Booking) })
+	return txn.TypedStep[*Booking]{Step: txn.Step{
+		Concern: BookingConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Booking { return new(Booking) }}
 }
 
 // BookingRead returns a step that reads the Booking with the given id.
 func BookingRead(id string) txn.TypedStep[*Booking] {
-	return rkcyimpl.NewStep(BookingConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Booking { return new(Booking) })
+	return txn.TypedStep[*Booking]{Step: txn.Step{
+		Concern: BookingConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Booking { return new(Booking) }}
 }
 
 // BookingUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Booking.
 func BookingUpdate(in *Booking, paths ...string) txn.TypedStep[*Booking] {
-	return rkcyimpl.NewStep(BookingConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Booking { return new(Booking) })
+	return txn.TypedStep[*Booking]{Step: txn.Step{
+		Concern: BookingConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Booking { return new(Booking) }}
 }
 
 // BookingUpsert returns a step that creates in if it does not exist, and is otherwise like BookingUpdate.
 func BookingUpsert(in *Booking, paths ...string) txn.TypedStep[*Booking] {
-	return rkcyimpl.NewStep(BookingConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Booking { return new(Booking) })
+	return txn.TypedStep[*Booking]{Step: txn.Step{
+		Concern: BookingConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Booking { return new(Booking) }}
 }
 
 // BookingEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func BookingEnsure(in *Booking) txn.TypedStep[*Booking] {
-	return rkcyimpl.NewStep(BookingConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Booking { return new(Booking) })
+	return txn.TypedStep[*Booking]{Step: txn.Step{
+		Concern: BookingConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Booking { return new(Booking) }}
 }
 
 // BookingDelete returns a step that deletes the Booking with the given id. Its result is the deleted instance.
 func BookingDelete(id string) txn.TypedStep[*Booking] {
-	return rkcyimpl.NewStep(BookingConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Booking { return new(Booking) })
+	return txn.TypedStep[*Booking]{Step: txn.Step{
+		Concern: BookingConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Booking { return new(Booking) }}
 }
 
 // BookingQuote returns a step that runs Quote on the Booking with the given id.
 //
 // Fails with an error that quotes the diary.
 func BookingQuote(id string, in *Ref) txn.TypedStep[*Booking] {
-	return rkcyimpl.NewStep(BookingConcern, id, "Quote", v1.Access_ACCESS_READ, in, func() *Booking { return new(Booking) })
+	return txn.TypedStep[*Booking]{Step: txn.Step{
+		Concern: BookingConcern, Key: id, Command: "Quote",
+		Access: v1.Access_ACCESS_READ, Payload: in,
+	}, NewResult: func() *Booking { return new(Booking) }}
 }
 
 // BookingCalls calls the commands of Booking instances within a function.
@@ -266,12 +332,19 @@ func (c BookingCalls) Trusted() BookingCalls { return BookingCalls{rkcyimpl.Trus
 
 // Create calls the step BookingCreate.
 func (c BookingCalls) Create(in *Booking) txn.Future[*Booking] {
-	return txn.Call(c.tx, BookingCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: BookingConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Booking { return new(Booking) })
 }
 
 // Read calls the step BookingRead.
 func (c BookingCalls) Read(id string) txn.Future[*Booking] {
-	return txn.Call(c.tx, BookingRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: BookingConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Booking { return new(Booking) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -287,22 +360,36 @@ func (c BookingCalls) Edit(id string, change func(*Booking) error) txn.Future[*B
 
 // Update calls the step BookingUpdate.
 func (c BookingCalls) Update(in *Booking, paths ...string) txn.Future[*Booking] {
-	return txn.Call(c.tx, BookingUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: BookingConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Booking { return new(Booking) })
 }
 
 // Upsert calls the step BookingUpsert.
 func (c BookingCalls) Upsert(in *Booking, paths ...string) txn.Future[*Booking] {
-	return txn.Call(c.tx, BookingUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: BookingConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Booking { return new(Booking) })
 }
 
 // Ensure calls the step BookingEnsure.
 func (c BookingCalls) Ensure(in *Booking) txn.Future[*Booking] {
-	return txn.Call(c.tx, BookingEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: BookingConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Booking { return new(Booking) })
 }
 
 // Delete calls the step BookingDelete.
 func (c BookingCalls) Delete(id string) txn.Future[*Booking] {
-	return txn.Call(c.tx, BookingDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: BookingConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Booking { return new(Booking) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Booking; see txn.ScheduleCall.
@@ -319,7 +406,10 @@ func (c BookingCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 //
 // Fails with an error that quotes the diary.
 func (c BookingCalls) Quote(id string, in *Ref) txn.Future[*Booking] {
-	return txn.Call(c.tx, BookingQuote(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: BookingConcern, Key: id, Command: "Quote",
+		Access: v1.Access_ACCESS_READ, Payload: in,
+	}), func() *Booking { return new(Booking) })
 }
 
 var index_booking_of_org = column.NewIndex(new(Booking), 0)
@@ -430,33 +520,54 @@ const TutorConcern = "tutor"
 
 // TutorCreate returns a step that creates in. Its result is the new instance.
 func TutorCreate(in *Tutor) txn.TypedStep[*Tutor] {
-	return rkcyimpl.NewStep(TutorConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Tutor { return new(Tutor) })
+	return txn.TypedStep[*Tutor]{Step: txn.Step{
+		Concern: TutorConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Tutor { return new(Tutor) }}
 }
 
 // TutorRead returns a step that reads the Tutor with the given id.
 func TutorRead(id string) txn.TypedStep[*Tutor] {
-	return rkcyimpl.NewStep(TutorConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Tutor { return new(Tutor) })
+	return txn.TypedStep[*Tutor]{Step: txn.Step{
+		Concern: TutorConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Tutor { return new(Tutor) }}
 }
 
 // TutorUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Tutor.
 func TutorUpdate(in *Tutor, paths ...string) txn.TypedStep[*Tutor] {
-	return rkcyimpl.NewStep(TutorConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Tutor { return new(Tutor) })
+	return txn.TypedStep[*Tutor]{Step: txn.Step{
+		Concern: TutorConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Tutor { return new(Tutor) }}
 }
 
 // TutorUpsert returns a step that creates in if it does not exist, and is otherwise like TutorUpdate.
 func TutorUpsert(in *Tutor, paths ...string) txn.TypedStep[*Tutor] {
-	return rkcyimpl.NewStep(TutorConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Tutor { return new(Tutor) })
+	return txn.TypedStep[*Tutor]{Step: txn.Step{
+		Concern: TutorConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Tutor { return new(Tutor) }}
 }
 
 // TutorEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func TutorEnsure(in *Tutor) txn.TypedStep[*Tutor] {
-	return rkcyimpl.NewStep(TutorConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Tutor { return new(Tutor) })
+	return txn.TypedStep[*Tutor]{Step: txn.Step{
+		Concern: TutorConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Tutor { return new(Tutor) }}
 }
 
 // TutorDelete returns a step that deletes the Tutor with the given id. Its result is the deleted instance.
 func TutorDelete(id string) txn.TypedStep[*Tutor] {
-	return rkcyimpl.NewStep(TutorConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Tutor { return new(Tutor) })
+	return txn.TypedStep[*Tutor]{Step: txn.Step{
+		Concern: TutorConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Tutor { return new(Tutor) }}
 }
 
 // TutorCalls calls the commands of Tutor instances within a function.
@@ -473,12 +584,19 @@ func (c TutorCalls) Trusted() TutorCalls { return TutorCalls{rkcyimpl.Trusted(c.
 
 // Create calls the step TutorCreate.
 func (c TutorCalls) Create(in *Tutor) txn.Future[*Tutor] {
-	return txn.Call(c.tx, TutorCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TutorConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Tutor { return new(Tutor) })
 }
 
 // Read calls the step TutorRead.
 func (c TutorCalls) Read(id string) txn.Future[*Tutor] {
-	return txn.Call(c.tx, TutorRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TutorConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Tutor { return new(Tutor) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -494,22 +612,36 @@ func (c TutorCalls) Edit(id string, change func(*Tutor) error) txn.Future[*Tutor
 
 // Update calls the step TutorUpdate.
 func (c TutorCalls) Update(in *Tutor, paths ...string) txn.Future[*Tutor] {
-	return txn.Call(c.tx, TutorUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TutorConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Tutor { return new(Tutor) })
 }
 
 // Upsert calls the step TutorUpsert.
 func (c TutorCalls) Upsert(in *Tutor, paths ...string) txn.Future[*Tutor] {
-	return txn.Call(c.tx, TutorUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TutorConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Tutor { return new(Tutor) })
 }
 
 // Ensure calls the step TutorEnsure.
 func (c TutorCalls) Ensure(in *Tutor) txn.Future[*Tutor] {
-	return txn.Call(c.tx, TutorEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TutorConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Tutor { return new(Tutor) })
 }
 
 // Delete calls the step TutorDelete.
 func (c TutorCalls) Delete(id string) txn.Future[*Tutor] {
-	return txn.Call(c.tx, TutorDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TutorConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Tutor { return new(Tutor) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Tutor; see txn.ScheduleCall.
@@ -600,33 +732,54 @@ const CartConcern = "cart"
 
 // CartCreate returns a step that creates in. Its result is the new instance.
 func CartCreate(in *Cart) txn.TypedStep[*Cart] {
-	return rkcyimpl.NewStep(CartConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Cart { return new(Cart) })
+	return txn.TypedStep[*Cart]{Step: txn.Step{
+		Concern: CartConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Cart { return new(Cart) }}
 }
 
 // CartRead returns a step that reads the Cart with the given id.
 func CartRead(id string) txn.TypedStep[*Cart] {
-	return rkcyimpl.NewStep(CartConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Cart { return new(Cart) })
+	return txn.TypedStep[*Cart]{Step: txn.Step{
+		Concern: CartConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Cart { return new(Cart) }}
 }
 
 // CartUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Cart.
 func CartUpdate(in *Cart, paths ...string) txn.TypedStep[*Cart] {
-	return rkcyimpl.NewStep(CartConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Cart { return new(Cart) })
+	return txn.TypedStep[*Cart]{Step: txn.Step{
+		Concern: CartConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Cart { return new(Cart) }}
 }
 
 // CartUpsert returns a step that creates in if it does not exist, and is otherwise like CartUpdate.
 func CartUpsert(in *Cart, paths ...string) txn.TypedStep[*Cart] {
-	return rkcyimpl.NewStep(CartConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Cart { return new(Cart) })
+	return txn.TypedStep[*Cart]{Step: txn.Step{
+		Concern: CartConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Cart { return new(Cart) }}
 }
 
 // CartEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func CartEnsure(in *Cart) txn.TypedStep[*Cart] {
-	return rkcyimpl.NewStep(CartConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Cart { return new(Cart) })
+	return txn.TypedStep[*Cart]{Step: txn.Step{
+		Concern: CartConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Cart { return new(Cart) }}
 }
 
 // CartDelete returns a step that deletes the Cart with the given id. Its result is the deleted instance.
 func CartDelete(id string) txn.TypedStep[*Cart] {
-	return rkcyimpl.NewStep(CartConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Cart { return new(Cart) })
+	return txn.TypedStep[*Cart]{Step: txn.Step{
+		Concern: CartConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Cart { return new(Cart) }}
 }
 
 // CartCalls calls the commands of Cart instances within a function.
@@ -643,12 +796,19 @@ func (c CartCalls) Trusted() CartCalls { return CartCalls{rkcyimpl.Trusted(c.tx)
 
 // Create calls the step CartCreate.
 func (c CartCalls) Create(in *Cart) txn.Future[*Cart] {
-	return txn.Call(c.tx, CartCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CartConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Cart { return new(Cart) })
 }
 
 // Read calls the step CartRead.
 func (c CartCalls) Read(id string) txn.Future[*Cart] {
-	return txn.Call(c.tx, CartRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CartConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Cart { return new(Cart) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -664,22 +824,36 @@ func (c CartCalls) Edit(id string, change func(*Cart) error) txn.Future[*Cart] {
 
 // Update calls the step CartUpdate.
 func (c CartCalls) Update(in *Cart, paths ...string) txn.Future[*Cart] {
-	return txn.Call(c.tx, CartUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CartConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Cart { return new(Cart) })
 }
 
 // Upsert calls the step CartUpsert.
 func (c CartCalls) Upsert(in *Cart, paths ...string) txn.Future[*Cart] {
-	return txn.Call(c.tx, CartUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CartConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Cart { return new(Cart) })
 }
 
 // Ensure calls the step CartEnsure.
 func (c CartCalls) Ensure(in *Cart) txn.Future[*Cart] {
-	return txn.Call(c.tx, CartEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CartConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Cart { return new(Cart) })
 }
 
 // Delete calls the step CartDelete.
 func (c CartCalls) Delete(id string) txn.Future[*Cart] {
-	return txn.Call(c.tx, CartDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: CartConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Cart { return new(Cart) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Cart; see txn.ScheduleCall.
@@ -761,33 +935,54 @@ const ItemConcern = "item"
 
 // ItemCreate returns a step that creates in. Its result is the new instance.
 func ItemCreate(in *Item) txn.TypedStep[*Item] {
-	return rkcyimpl.NewStep(ItemConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Item { return new(Item) })
+	return txn.TypedStep[*Item]{Step: txn.Step{
+		Concern: ItemConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Item { return new(Item) }}
 }
 
 // ItemRead returns a step that reads the Item with the given id.
 func ItemRead(id string) txn.TypedStep[*Item] {
-	return rkcyimpl.NewStep(ItemConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Item { return new(Item) })
+	return txn.TypedStep[*Item]{Step: txn.Step{
+		Concern: ItemConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Item { return new(Item) }}
 }
 
 // ItemUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Item.
 func ItemUpdate(in *Item, paths ...string) txn.TypedStep[*Item] {
-	return rkcyimpl.NewStep(ItemConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Item { return new(Item) })
+	return txn.TypedStep[*Item]{Step: txn.Step{
+		Concern: ItemConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Item { return new(Item) }}
 }
 
 // ItemUpsert returns a step that creates in if it does not exist, and is otherwise like ItemUpdate.
 func ItemUpsert(in *Item, paths ...string) txn.TypedStep[*Item] {
-	return rkcyimpl.NewStep(ItemConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Item { return new(Item) })
+	return txn.TypedStep[*Item]{Step: txn.Step{
+		Concern: ItemConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Item { return new(Item) }}
 }
 
 // ItemEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ItemEnsure(in *Item) txn.TypedStep[*Item] {
-	return rkcyimpl.NewStep(ItemConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Item { return new(Item) })
+	return txn.TypedStep[*Item]{Step: txn.Step{
+		Concern: ItemConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Item { return new(Item) }}
 }
 
 // ItemDelete returns a step that deletes the Item with the given id. Its result is the deleted instance.
 func ItemDelete(id string) txn.TypedStep[*Item] {
-	return rkcyimpl.NewStep(ItemConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Item { return new(Item) })
+	return txn.TypedStep[*Item]{Step: txn.Step{
+		Concern: ItemConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Item { return new(Item) }}
 }
 
 // ItemCalls calls the commands of Item instances within a function.
@@ -804,12 +999,19 @@ func (c ItemCalls) Trusted() ItemCalls { return ItemCalls{rkcyimpl.Trusted(c.tx)
 
 // Create calls the step ItemCreate.
 func (c ItemCalls) Create(in *Item) txn.Future[*Item] {
-	return txn.Call(c.tx, ItemCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ItemConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Item { return new(Item) })
 }
 
 // Read calls the step ItemRead.
 func (c ItemCalls) Read(id string) txn.Future[*Item] {
-	return txn.Call(c.tx, ItemRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ItemConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Item { return new(Item) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -825,22 +1027,36 @@ func (c ItemCalls) Edit(id string, change func(*Item) error) txn.Future[*Item] {
 
 // Update calls the step ItemUpdate.
 func (c ItemCalls) Update(in *Item, paths ...string) txn.Future[*Item] {
-	return txn.Call(c.tx, ItemUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ItemConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Item { return new(Item) })
 }
 
 // Upsert calls the step ItemUpsert.
 func (c ItemCalls) Upsert(in *Item, paths ...string) txn.Future[*Item] {
-	return txn.Call(c.tx, ItemUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ItemConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Item { return new(Item) })
 }
 
 // Ensure calls the step ItemEnsure.
 func (c ItemCalls) Ensure(in *Item) txn.Future[*Item] {
-	return txn.Call(c.tx, ItemEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ItemConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Item { return new(Item) })
 }
 
 // Delete calls the step ItemDelete.
 func (c ItemCalls) Delete(id string) txn.Future[*Item] {
-	return txn.Call(c.tx, ItemDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: ItemConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Item { return new(Item) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Item; see txn.ScheduleCall.
@@ -1037,7 +1253,10 @@ func (*studioEdge) stepReadBooking(in *Ref) (none txn.TypedStep[*Booking], _ err
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(BookingConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Booking { return new(Booking) }).AsCaller(), nil
+	return txn.TypedStep[*Booking]{Step: txn.Step{
+		Concern: BookingConcern, Key: in.GetId(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Booking { return new(Booking) }}.AsCaller(), nil
 }
 
 func (s *studioEdge) ReadTutor(ctx context.Context, in *Ref) (*Tutor, error) {
@@ -1048,7 +1267,10 @@ func (*studioEdge) stepReadTutor(in *Ref) (none txn.TypedStep[*Tutor], _ error) 
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(TutorConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Tutor { return new(Tutor) }).AsCaller(), nil
+	return txn.TypedStep[*Tutor]{Step: txn.Step{
+		Concern: TutorConcern, Key: in.GetId(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Tutor { return new(Tutor) }}.AsCaller(), nil
 }
 
 func (s *studioEdge) UpdateTutor(ctx context.Context, in *UpdateTutorRequest) (*Tutor, error) {

@@ -21,33 +21,54 @@ const OrgConcern = "org"
 
 // OrgCreate returns a step that creates in. Its result is the new instance.
 func OrgCreate(in *Org) txn.TypedStep[*Org] {
-	return rkcyimpl.NewStep(OrgConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Org { return new(Org) })
+	return txn.TypedStep[*Org]{Step: txn.Step{
+		Concern: OrgConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Org { return new(Org) }}
 }
 
 // OrgRead returns a step that reads the Org with the given id.
 func OrgRead(id string) txn.TypedStep[*Org] {
-	return rkcyimpl.NewStep(OrgConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Org { return new(Org) })
+	return txn.TypedStep[*Org]{Step: txn.Step{
+		Concern: OrgConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Org { return new(Org) }}
 }
 
 // OrgUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Org.
 func OrgUpdate(in *Org, paths ...string) txn.TypedStep[*Org] {
-	return rkcyimpl.NewStep(OrgConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Org { return new(Org) })
+	return txn.TypedStep[*Org]{Step: txn.Step{
+		Concern: OrgConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Org { return new(Org) }}
 }
 
 // OrgUpsert returns a step that creates in if it does not exist, and is otherwise like OrgUpdate.
 func OrgUpsert(in *Org, paths ...string) txn.TypedStep[*Org] {
-	return rkcyimpl.NewStep(OrgConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Org { return new(Org) })
+	return txn.TypedStep[*Org]{Step: txn.Step{
+		Concern: OrgConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Org { return new(Org) }}
 }
 
 // OrgEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func OrgEnsure(in *Org) txn.TypedStep[*Org] {
-	return rkcyimpl.NewStep(OrgConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Org { return new(Org) })
+	return txn.TypedStep[*Org]{Step: txn.Step{
+		Concern: OrgConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Org { return new(Org) }}
 }
 
 // OrgDelete returns a step that deletes the Org with the given id. Its result is the deleted instance.
 func OrgDelete(id string) txn.TypedStep[*Org] {
-	return rkcyimpl.NewStep(OrgConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Org { return new(Org) })
+	return txn.TypedStep[*Org]{Step: txn.Step{
+		Concern: OrgConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Org { return new(Org) }}
 }
 
 // OrgCalls calls the commands of Org instances within a function.
@@ -64,12 +85,19 @@ func (c OrgCalls) Trusted() OrgCalls { return OrgCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step OrgCreate.
 func (c OrgCalls) Create(in *Org) txn.Future[*Org] {
-	return txn.Call(c.tx, OrgCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrgConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Org { return new(Org) })
 }
 
 // Read calls the step OrgRead.
 func (c OrgCalls) Read(id string) txn.Future[*Org] {
-	return txn.Call(c.tx, OrgRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrgConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Org { return new(Org) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -85,22 +113,36 @@ func (c OrgCalls) Edit(id string, change func(*Org) error) txn.Future[*Org] {
 
 // Update calls the step OrgUpdate.
 func (c OrgCalls) Update(in *Org, paths ...string) txn.Future[*Org] {
-	return txn.Call(c.tx, OrgUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrgConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Org { return new(Org) })
 }
 
 // Upsert calls the step OrgUpsert.
 func (c OrgCalls) Upsert(in *Org, paths ...string) txn.Future[*Org] {
-	return txn.Call(c.tx, OrgUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrgConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Org { return new(Org) })
 }
 
 // Ensure calls the step OrgEnsure.
 func (c OrgCalls) Ensure(in *Org) txn.Future[*Org] {
-	return txn.Call(c.tx, OrgEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrgConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Org { return new(Org) })
 }
 
 // Delete calls the step OrgDelete.
 func (c OrgCalls) Delete(id string) txn.Future[*Org] {
-	return txn.Call(c.tx, OrgDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: OrgConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Org { return new(Org) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Org; see txn.ScheduleCall.
@@ -204,33 +246,54 @@ func (x *Member) Key() MemberKey {
 
 // MemberCreate returns a step that creates in. Its result is the new instance.
 func MemberCreate(in *Member) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberRead returns a step that reads the Member with the given id.
 func MemberRead(id MemberKey) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Member.
 func MemberUpdate(in *Member, paths ...string) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberUpsert returns a step that creates in if it does not exist, and is otherwise like MemberUpdate.
 func MemberUpsert(in *Member, paths ...string) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func MemberEnsure(in *Member) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberDelete returns a step that deletes the Member with the given id. Its result is the deleted instance.
 func MemberDelete(id MemberKey) txn.TypedStep[*Member] {
-	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
+	return txn.TypedStep[*Member]{Step: txn.Step{
+		Concern: MemberConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Member { return new(Member) }}
 }
 
 // MemberCalls calls the commands of Member instances within a function.
@@ -254,12 +317,19 @@ func (c MemberCalls) RequireRole(tenant string, roles ...Role) error {
 
 // Create calls the step MemberCreate.
 func (c MemberCalls) Create(in *Member) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Member { return new(Member) })
 }
 
 // Read calls the step MemberRead.
 func (c MemberCalls) Read(id MemberKey) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Member { return new(Member) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -275,22 +345,36 @@ func (c MemberCalls) Edit(id MemberKey, change func(*Member) error) txn.Future[*
 
 // Update calls the step MemberUpdate.
 func (c MemberCalls) Update(in *Member, paths ...string) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Member { return new(Member) })
 }
 
 // Upsert calls the step MemberUpsert.
 func (c MemberCalls) Upsert(in *Member, paths ...string) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Member { return new(Member) })
 }
 
 // Ensure calls the step MemberEnsure.
 func (c MemberCalls) Ensure(in *Member) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Member { return new(Member) })
 }
 
 // Delete calls the step MemberDelete.
 func (c MemberCalls) Delete(id MemberKey) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: MemberConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Member { return new(Member) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Member; see txn.ScheduleCall.
@@ -309,7 +393,10 @@ var index_member_of_org = column.NewIndex(new(Member), 0)
 func (c MemberCalls) OfOrg(org string) concern.Range[MemberKey, *Member, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[MemberKey, *Member]{
 		Concern: MemberConcern, Index: "member_of_org", Read: func(key string) txn.TypedStep[*Member] {
-			return rkcyimpl.NewStep(MemberConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
+			return txn.TypedStep[*Member]{Step: txn.Step{
+				Concern: MemberConcern, Key: key, Command: txn.CommandRead,
+				Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+			}, NewResult: func() *Member { return new(Member) }}
 		}, KeyOf: (*Member).GetId, Sorter: index_member_of_org, Parse: ParseMemberKey,
 	}, index_member_of_org.ValueOf(org))
 }
@@ -321,7 +408,10 @@ var index_member_admins = column.NewIndex(new(Member), 1)
 func (c MemberCalls) Admins(org string) concern.Range[MemberKey, *Member, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[MemberKey, *Member]{
 		Concern: MemberConcern, Index: "member_admins", Read: func(key string) txn.TypedStep[*Member] {
-			return rkcyimpl.NewStep(MemberConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Member { return new(Member) })
+			return txn.TypedStep[*Member]{Step: txn.Step{
+				Concern: MemberConcern, Key: key, Command: txn.CommandRead,
+				Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+			}, NewResult: func() *Member { return new(Member) }}
 		}, KeyOf: (*Member).GetId, Sorter: index_member_admins, Parse: ParseMemberKey,
 	}, index_member_admins.ValueOf(org))
 }
@@ -403,33 +493,54 @@ const InvitationConcern = "invitation"
 
 // InvitationCreate returns a step that creates in. Its result is the new instance.
 func InvitationCreate(in *Invitation) txn.TypedStep[*Invitation] {
-	return rkcyimpl.NewStep(InvitationConcern, in.GetCodeHash(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Invitation { return new(Invitation) })
+	return txn.TypedStep[*Invitation]{Step: txn.Step{
+		Concern: InvitationConcern, Key: in.GetCodeHash(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Invitation { return new(Invitation) }}
 }
 
 // InvitationRead returns a step that reads the Invitation with the given code_hash.
 func InvitationRead(id string) txn.TypedStep[*Invitation] {
-	return rkcyimpl.NewStep(InvitationConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Invitation { return new(Invitation) })
+	return txn.TypedStep[*Invitation]{Step: txn.Step{
+		Concern: InvitationConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Invitation { return new(Invitation) }}
 }
 
 // InvitationUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Invitation.
 func InvitationUpdate(in *Invitation, paths ...string) txn.TypedStep[*Invitation] {
-	return rkcyimpl.NewStep(InvitationConcern, in.GetCodeHash(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invitation { return new(Invitation) })
+	return txn.TypedStep[*Invitation]{Step: txn.Step{
+		Concern: InvitationConcern, Key: in.GetCodeHash(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Invitation { return new(Invitation) }}
 }
 
 // InvitationUpsert returns a step that creates in if it does not exist, and is otherwise like InvitationUpdate.
 func InvitationUpsert(in *Invitation, paths ...string) txn.TypedStep[*Invitation] {
-	return rkcyimpl.NewStep(InvitationConcern, in.GetCodeHash(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invitation { return new(Invitation) })
+	return txn.TypedStep[*Invitation]{Step: txn.Step{
+		Concern: InvitationConcern, Key: in.GetCodeHash(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Invitation { return new(Invitation) }}
 }
 
 // InvitationEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func InvitationEnsure(in *Invitation) txn.TypedStep[*Invitation] {
-	return rkcyimpl.NewStep(InvitationConcern, in.GetCodeHash(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Invitation { return new(Invitation) })
+	return txn.TypedStep[*Invitation]{Step: txn.Step{
+		Concern: InvitationConcern, Key: in.GetCodeHash(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Invitation { return new(Invitation) }}
 }
 
 // InvitationDelete returns a step that deletes the Invitation with the given code_hash. Its result is the deleted instance.
 func InvitationDelete(id string) txn.TypedStep[*Invitation] {
-	return rkcyimpl.NewStep(InvitationConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Invitation { return new(Invitation) })
+	return txn.TypedStep[*Invitation]{Step: txn.Step{
+		Concern: InvitationConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Invitation { return new(Invitation) }}
 }
 
 // InvitationCalls calls the commands of Invitation instances within a function.
@@ -446,12 +557,19 @@ func (c InvitationCalls) Trusted() InvitationCalls { return InvitationCalls{rkcy
 
 // Create calls the step InvitationCreate.
 func (c InvitationCalls) Create(in *Invitation) txn.Future[*Invitation] {
-	return txn.Call(c.tx, InvitationCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvitationConcern, Key: in.GetCodeHash(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Invitation { return new(Invitation) })
 }
 
 // Read calls the step InvitationRead.
 func (c InvitationCalls) Read(id string) txn.Future[*Invitation] {
-	return txn.Call(c.tx, InvitationRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvitationConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Invitation { return new(Invitation) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -467,22 +585,36 @@ func (c InvitationCalls) Edit(id string, change func(*Invitation) error) txn.Fut
 
 // Update calls the step InvitationUpdate.
 func (c InvitationCalls) Update(in *Invitation, paths ...string) txn.Future[*Invitation] {
-	return txn.Call(c.tx, InvitationUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvitationConcern, Key: in.GetCodeHash(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Invitation { return new(Invitation) })
 }
 
 // Upsert calls the step InvitationUpsert.
 func (c InvitationCalls) Upsert(in *Invitation, paths ...string) txn.Future[*Invitation] {
-	return txn.Call(c.tx, InvitationUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvitationConcern, Key: in.GetCodeHash(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Invitation { return new(Invitation) })
 }
 
 // Ensure calls the step InvitationEnsure.
 func (c InvitationCalls) Ensure(in *Invitation) txn.Future[*Invitation] {
-	return txn.Call(c.tx, InvitationEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvitationConcern, Key: in.GetCodeHash(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Invitation { return new(Invitation) })
 }
 
 // Delete calls the step InvitationDelete.
 func (c InvitationCalls) Delete(id string) txn.Future[*Invitation] {
-	return txn.Call(c.tx, InvitationDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvitationConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Invitation { return new(Invitation) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Invitation; see txn.ScheduleCall.
@@ -597,45 +729,74 @@ func (x *Doc) Key() DocKey {
 
 // DocCreate returns a step that creates in. Its result is the new instance.
 func DocCreate(in *Doc) txn.TypedStep[*Doc] {
-	return rkcyimpl.NewStep(DocConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Doc { return new(Doc) })
+	return txn.TypedStep[*Doc]{Step: txn.Step{
+		Concern: DocConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Doc { return new(Doc) }}
 }
 
 // DocRead returns a step that reads the Doc with the given id.
 func DocRead(id DocKey) txn.TypedStep[*Doc] {
-	return rkcyimpl.NewStep(DocConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Doc { return new(Doc) })
+	return txn.TypedStep[*Doc]{Step: txn.Step{
+		Concern: DocConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Doc { return new(Doc) }}
 }
 
 // DocUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Doc.
 func DocUpdate(in *Doc, paths ...string) txn.TypedStep[*Doc] {
-	return rkcyimpl.NewStep(DocConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Doc { return new(Doc) })
+	return txn.TypedStep[*Doc]{Step: txn.Step{
+		Concern: DocConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Doc { return new(Doc) }}
 }
 
 // DocUpsert returns a step that creates in if it does not exist, and is otherwise like DocUpdate.
 func DocUpsert(in *Doc, paths ...string) txn.TypedStep[*Doc] {
-	return rkcyimpl.NewStep(DocConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Doc { return new(Doc) })
+	return txn.TypedStep[*Doc]{Step: txn.Step{
+		Concern: DocConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Doc { return new(Doc) }}
 }
 
 // DocEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func DocEnsure(in *Doc) txn.TypedStep[*Doc] {
-	return rkcyimpl.NewStep(DocConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Doc { return new(Doc) })
+	return txn.TypedStep[*Doc]{Step: txn.Step{
+		Concern: DocConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Doc { return new(Doc) }}
 }
 
 // DocDelete returns a step that deletes the Doc with the given id. Its result is the deleted instance.
 func DocDelete(id DocKey) txn.TypedStep[*Doc] {
-	return rkcyimpl.NewStep(DocConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Doc { return new(Doc) })
+	return txn.TypedStep[*Doc]{Step: txn.Step{
+		Concern: DocConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Doc { return new(Doc) }}
 }
 
 // DocQuote returns a step that runs Quote on the Doc with the given id.
 //
 // Fails with an error that quotes the text.
 func DocQuote(id DocKey, in *Ref) txn.TypedStep[*Doc] {
-	return rkcyimpl.NewStep(DocConcern, id.String(), "Quote", v1.Access_ACCESS_WRITE, in, func() *Doc { return new(Doc) })
+	return txn.TypedStep[*Doc]{Step: txn.Step{
+		Concern: DocConcern, Key: id.String(), Command: "Quote",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Doc { return new(Doc) }}
 }
 
 // DocMail returns a step that runs Mail on the Doc with the given id.
 func DocMail(id DocKey, in *Ref) txn.TypedStep[*Ref] {
-	return rkcyimpl.AsExternal(rkcyimpl.NewStep(DocConcern, id.String(), "Mail", v1.Access_ACCESS_WRITE, in, func() *Ref { return new(Ref) }).WithoutCompensation())
+	return txn.TypedStep[*Ref]{Step: txn.Step{
+		Concern: DocConcern, Key: id.String(), Command: "Mail",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+		IsExternal:     true,
+	}, NewResult: func() *Ref { return new(Ref) }}
 }
 
 // DocCalls calls the commands of Doc instances within a function.
@@ -652,12 +813,19 @@ func (c DocCalls) Trusted() DocCalls { return DocCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step DocCreate.
 func (c DocCalls) Create(in *Doc) txn.Future[*Doc] {
-	return txn.Call(c.tx, DocCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: DocConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Doc { return new(Doc) })
 }
 
 // Read calls the step DocRead.
 func (c DocCalls) Read(id DocKey) txn.Future[*Doc] {
-	return txn.Call(c.tx, DocRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: DocConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Doc { return new(Doc) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -673,22 +841,36 @@ func (c DocCalls) Edit(id DocKey, change func(*Doc) error) txn.Future[*Doc] {
 
 // Update calls the step DocUpdate.
 func (c DocCalls) Update(in *Doc, paths ...string) txn.Future[*Doc] {
-	return txn.Call(c.tx, DocUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: DocConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Doc { return new(Doc) })
 }
 
 // Upsert calls the step DocUpsert.
 func (c DocCalls) Upsert(in *Doc, paths ...string) txn.Future[*Doc] {
-	return txn.Call(c.tx, DocUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: DocConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Doc { return new(Doc) })
 }
 
 // Ensure calls the step DocEnsure.
 func (c DocCalls) Ensure(in *Doc) txn.Future[*Doc] {
-	return txn.Call(c.tx, DocEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: DocConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Doc { return new(Doc) })
 }
 
 // Delete calls the step DocDelete.
 func (c DocCalls) Delete(id DocKey) txn.Future[*Doc] {
-	return txn.Call(c.tx, DocDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: DocConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Doc { return new(Doc) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Doc; see txn.ScheduleCall.
@@ -705,12 +887,20 @@ func (c DocCalls) CancelCall(id DocKey, name string) txn.Future[*v1.Empty] {
 //
 // Fails with an error that quotes the text.
 func (c DocCalls) Quote(id DocKey, in *Ref) txn.Future[*Doc] {
-	return txn.Call(c.tx, DocQuote(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: DocConcern, Key: id.String(), Command: "Quote",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Doc { return new(Doc) })
 }
 
 // Mail calls the step DocMail.
 func (c DocCalls) Mail(id DocKey, in *Ref) txn.Future[*Ref] {
-	return txn.Call(c.tx, DocMail(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: DocConcern, Key: id.String(), Command: "Mail",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		NoCompensation: true,
+		IsExternal:     true,
+	}), func() *Ref { return new(Ref) })
 }
 
 // DocHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -849,33 +1039,54 @@ func (x *Task) Key() TaskKey {
 
 // TaskCreate returns a step that creates in. Its result is the new instance.
 func TaskCreate(in *Task) txn.TypedStep[*Task] {
-	return rkcyimpl.NewStep(TaskConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Task { return new(Task) })
+	return txn.TypedStep[*Task]{Step: txn.Step{
+		Concern: TaskConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Task { return new(Task) }}
 }
 
 // TaskRead returns a step that reads the Task with the given id.
 func TaskRead(id TaskKey) txn.TypedStep[*Task] {
-	return rkcyimpl.NewStep(TaskConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Task { return new(Task) })
+	return txn.TypedStep[*Task]{Step: txn.Step{
+		Concern: TaskConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Task { return new(Task) }}
 }
 
 // TaskUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Task.
 func TaskUpdate(in *Task, paths ...string) txn.TypedStep[*Task] {
-	return rkcyimpl.NewStep(TaskConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Task { return new(Task) })
+	return txn.TypedStep[*Task]{Step: txn.Step{
+		Concern: TaskConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Task { return new(Task) }}
 }
 
 // TaskUpsert returns a step that creates in if it does not exist, and is otherwise like TaskUpdate.
 func TaskUpsert(in *Task, paths ...string) txn.TypedStep[*Task] {
-	return rkcyimpl.NewStep(TaskConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Task { return new(Task) })
+	return txn.TypedStep[*Task]{Step: txn.Step{
+		Concern: TaskConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Task { return new(Task) }}
 }
 
 // TaskEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func TaskEnsure(in *Task) txn.TypedStep[*Task] {
-	return rkcyimpl.NewStep(TaskConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Task { return new(Task) })
+	return txn.TypedStep[*Task]{Step: txn.Step{
+		Concern: TaskConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Task { return new(Task) }}
 }
 
 // TaskDelete returns a step that deletes the Task with the given id. Its result is the deleted instance.
 func TaskDelete(id TaskKey) txn.TypedStep[*Task] {
-	return rkcyimpl.NewStep(TaskConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Task { return new(Task) })
+	return txn.TypedStep[*Task]{Step: txn.Step{
+		Concern: TaskConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Task { return new(Task) }}
 }
 
 // TaskCalls calls the commands of Task instances within a function.
@@ -892,12 +1103,19 @@ func (c TaskCalls) Trusted() TaskCalls { return TaskCalls{rkcyimpl.Trusted(c.tx)
 
 // Create calls the step TaskCreate.
 func (c TaskCalls) Create(in *Task) txn.Future[*Task] {
-	return txn.Call(c.tx, TaskCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TaskConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Task { return new(Task) })
 }
 
 // Read calls the step TaskRead.
 func (c TaskCalls) Read(id TaskKey) txn.Future[*Task] {
-	return txn.Call(c.tx, TaskRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TaskConcern, Key: id.String(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Task { return new(Task) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -913,22 +1131,36 @@ func (c TaskCalls) Edit(id TaskKey, change func(*Task) error) txn.Future[*Task] 
 
 // Update calls the step TaskUpdate.
 func (c TaskCalls) Update(in *Task, paths ...string) txn.Future[*Task] {
-	return txn.Call(c.tx, TaskUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TaskConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Task { return new(Task) })
 }
 
 // Upsert calls the step TaskUpsert.
 func (c TaskCalls) Upsert(in *Task, paths ...string) txn.Future[*Task] {
-	return txn.Call(c.tx, TaskUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TaskConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Task { return new(Task) })
 }
 
 // Ensure calls the step TaskEnsure.
 func (c TaskCalls) Ensure(in *Task) txn.Future[*Task] {
-	return txn.Call(c.tx, TaskEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TaskConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Task { return new(Task) })
 }
 
 // Delete calls the step TaskDelete.
 func (c TaskCalls) Delete(id TaskKey) txn.Future[*Task] {
-	return txn.Call(c.tx, TaskDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: TaskConcern, Key: id.String(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Task { return new(Task) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Task; see txn.ScheduleCall.
@@ -947,7 +1179,10 @@ var index_task_of_org = column.NewIndex(new(Task), 0)
 func (c TaskCalls) OfOrg(org string) concern.Range[TaskKey, *Task, string] {
 	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[TaskKey, *Task]{
 		Concern: TaskConcern, Index: "task_of_org", Read: func(key string) txn.TypedStep[*Task] {
-			return rkcyimpl.NewStep(TaskConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Task { return new(Task) })
+			return txn.TypedStep[*Task]{Step: txn.Step{
+				Concern: TaskConcern, Key: key, Command: txn.CommandRead,
+				Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+			}, NewResult: func() *Task { return new(Task) }}
 		}, KeyOf: (*Task).GetId, Sorter: index_task_of_org, Parse: ParseTaskKey,
 	}, index_task_of_org.ValueOf(org))
 }
@@ -1025,33 +1260,54 @@ const InvoiceConcern = "invoice"
 
 // InvoiceCreate returns a step that creates in. Its result is the new instance.
 func InvoiceCreate(in *Invoice) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Invoice { return new(Invoice) })
+	return txn.TypedStep[*Invoice]{Step: txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Invoice { return new(Invoice) }}
 }
 
 // InvoiceRead returns a step that reads the Invoice with the given id.
 func InvoiceRead(id string) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Invoice { return new(Invoice) })
+	return txn.TypedStep[*Invoice]{Step: txn.Step{
+		Concern: InvoiceConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Invoice { return new(Invoice) }}
 }
 
 // InvoiceUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Invoice.
 func InvoiceUpdate(in *Invoice, paths ...string) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invoice { return new(Invoice) })
+	return txn.TypedStep[*Invoice]{Step: txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Invoice { return new(Invoice) }}
 }
 
 // InvoiceUpsert returns a step that creates in if it does not exist, and is otherwise like InvoiceUpdate.
 func InvoiceUpsert(in *Invoice, paths ...string) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invoice { return new(Invoice) })
+	return txn.TypedStep[*Invoice]{Step: txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Invoice { return new(Invoice) }}
 }
 
 // InvoiceEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func InvoiceEnsure(in *Invoice) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Invoice { return new(Invoice) })
+	return txn.TypedStep[*Invoice]{Step: txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Invoice { return new(Invoice) }}
 }
 
 // InvoiceDelete returns a step that deletes the Invoice with the given id. Its result is the deleted instance.
 func InvoiceDelete(id string) txn.TypedStep[*Invoice] {
-	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Invoice { return new(Invoice) })
+	return txn.TypedStep[*Invoice]{Step: txn.Step{
+		Concern: InvoiceConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Invoice { return new(Invoice) }}
 }
 
 // InvoiceCalls calls the commands of Invoice instances within a function.
@@ -1068,12 +1324,19 @@ func (c InvoiceCalls) Trusted() InvoiceCalls { return InvoiceCalls{rkcyimpl.Trus
 
 // Create calls the step InvoiceCreate.
 func (c InvoiceCalls) Create(in *Invoice) txn.Future[*Invoice] {
-	return txn.Call(c.tx, InvoiceCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Invoice { return new(Invoice) })
 }
 
 // Read calls the step InvoiceRead.
 func (c InvoiceCalls) Read(id string) txn.Future[*Invoice] {
-	return txn.Call(c.tx, InvoiceRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvoiceConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Invoice { return new(Invoice) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -1089,22 +1352,36 @@ func (c InvoiceCalls) Edit(id string, change func(*Invoice) error) txn.Future[*I
 
 // Update calls the step InvoiceUpdate.
 func (c InvoiceCalls) Update(in *Invoice, paths ...string) txn.Future[*Invoice] {
-	return txn.Call(c.tx, InvoiceUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Invoice { return new(Invoice) })
 }
 
 // Upsert calls the step InvoiceUpsert.
 func (c InvoiceCalls) Upsert(in *Invoice, paths ...string) txn.Future[*Invoice] {
-	return txn.Call(c.tx, InvoiceUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Invoice { return new(Invoice) })
 }
 
 // Ensure calls the step InvoiceEnsure.
 func (c InvoiceCalls) Ensure(in *Invoice) txn.Future[*Invoice] {
-	return txn.Call(c.tx, InvoiceEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Invoice { return new(Invoice) })
 }
 
 // Delete calls the step InvoiceDelete.
 func (c InvoiceCalls) Delete(id string) txn.Future[*Invoice] {
-	return txn.Call(c.tx, InvoiceDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: InvoiceConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Invoice { return new(Invoice) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Invoice; see txn.ScheduleCall.
@@ -1406,7 +1683,10 @@ func (*teamEdge) stepReadInvoice(in *Ref) (none txn.TypedStep[*Invoice], _ error
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Invoice { return new(Invoice) }).AsCaller(), nil
+	return txn.TypedStep[*Invoice]{Step: txn.Step{
+		Concern: InvoiceConcern, Key: in.GetId(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Invoice { return new(Invoice) }}.AsCaller(), nil
 }
 
 func (s *teamEdge) Gather(ctx context.Context, in *Ref) (*Folder, error) {

@@ -23,33 +23,54 @@ const AccountConcern = "account"
 
 // AccountCreate returns a step that creates in. Its result is the new instance.
 func AccountCreate(in *Account) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountRead returns a step that reads the Account with the given id.
 func AccountRead(id string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Account.
 func AccountUpdate(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountUpsert returns a step that creates in if it does not exist, and is otherwise like AccountUpdate.
 func AccountUpsert(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func AccountEnsure(in *Account) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountDelete returns a step that deletes the Account with the given id. Its result is the deleted instance.
 func AccountDelete(id string) txn.TypedStep[*Account] {
-	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Account { return new(Account) })
+	return txn.TypedStep[*Account]{Step: txn.Step{
+		Concern: AccountConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Account { return new(Account) }}
 }
 
 // AccountCalls calls the commands of Account instances within a function.
@@ -66,12 +87,19 @@ func (c AccountCalls) Trusted() AccountCalls { return AccountCalls{rkcyimpl.Trus
 
 // Create calls the step AccountCreate.
 func (c AccountCalls) Create(in *Account) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Account { return new(Account) })
 }
 
 // Read calls the step AccountRead.
 func (c AccountCalls) Read(id string) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Account { return new(Account) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -87,22 +115,36 @@ func (c AccountCalls) Edit(id string, change func(*Account) error) txn.Future[*A
 
 // Update calls the step AccountUpdate.
 func (c AccountCalls) Update(in *Account, paths ...string) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Account { return new(Account) })
 }
 
 // Upsert calls the step AccountUpsert.
 func (c AccountCalls) Upsert(in *Account, paths ...string) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Account { return new(Account) })
 }
 
 // Ensure calls the step AccountEnsure.
 func (c AccountCalls) Ensure(in *Account) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Account { return new(Account) })
 }
 
 // Delete calls the step AccountDelete.
 func (c AccountCalls) Delete(id string) txn.Future[*Account] {
-	return txn.Call(c.tx, AccountDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: AccountConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Account { return new(Account) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Account; see txn.ScheduleCall.

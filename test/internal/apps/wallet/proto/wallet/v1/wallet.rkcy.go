@@ -21,38 +21,62 @@ const WalletConcern = "wallet"
 
 // WalletCreate returns a step that creates in. Its result is the new instance.
 func WalletCreate(in *Wallet) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletRead returns a step that reads the Wallet with the given id.
 func WalletRead(id string) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Wallet.
 func WalletUpdate(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletUpsert returns a step that creates in if it does not exist, and is otherwise like WalletUpdate.
 func WalletUpsert(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func WalletEnsure(in *Wallet) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletDelete returns a step that deletes the Wallet with the given id. Its result is the deleted instance.
 func WalletDelete(id string) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletAdd returns a step that runs Add on the Wallet with the given id.
 func WalletAdd(id string, in *Amount) txn.TypedStep[*Wallet] {
-	return rkcyimpl.NewStep(WalletConcern, id, "Add", v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: id, Command: "Add",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}, NewResult: func() *Wallet { return new(Wallet) }}
 }
 
 // WalletCalls calls the commands of Wallet instances within a function.
@@ -69,12 +93,19 @@ func (c WalletCalls) Trusted() WalletCalls { return WalletCalls{rkcyimpl.Trusted
 
 // Create calls the step WalletCreate.
 func (c WalletCalls) Create(in *Wallet) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletCreate(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandCreate,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+		Compensation: txn.CommandDelete,
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // Read calls the step WalletRead.
 func (c WalletCalls) Read(id string) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletRead(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: id, Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // Find reads an instance and waits for it. Unlike Read, it does not fail if there is none.
@@ -90,22 +121,36 @@ func (c WalletCalls) Edit(id string, change func(*Wallet) error) txn.Future[*Wal
 
 // Update calls the step WalletUpdate.
 func (c WalletCalls) Update(in *Wallet, paths ...string) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletUpdate(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandUpdate,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // Upsert calls the step WalletUpsert.
 func (c WalletCalls) Upsert(in *Wallet, paths ...string) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletUpsert(in, paths...))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandUpsert,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.UpdatePayload(in, paths...),
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // Ensure calls the step WalletEnsure.
 func (c WalletCalls) Ensure(in *Wallet) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletEnsure(in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandEnsure,
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // Delete calls the step WalletDelete.
 func (c WalletCalls) Delete(id string) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletDelete(id))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: id, Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Wallet; see txn.ScheduleCall.
@@ -120,7 +165,10 @@ func (c WalletCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 
 // Add calls the step WalletAdd.
 func (c WalletCalls) Add(id string, in *Amount) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletAdd(id, in))
+	return txn.FutureOf(c.tx.Call(txn.Step{
+		Concern: WalletConcern, Key: id, Command: "Add",
+		Access: v1.Access_ACCESS_WRITE, Payload: in,
+	}), func() *Wallet { return new(Wallet) })
 }
 
 // WalletHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -273,7 +321,10 @@ func (*walletServiceEdge) stepGet(in *Key) (none txn.TypedStep[*Wallet], _ error
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, rkcyimpl.EmptyPayload(), func() *Wallet { return new(Wallet) }).AsCaller(), nil
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandRead,
+		Access: v1.Access_ACCESS_READ, Payload: rkcyimpl.EmptyPayload(),
+	}, NewResult: func() *Wallet { return new(Wallet) }}.AsCaller(), nil
 }
 
 func (s *walletServiceEdge) Update(ctx context.Context, in *UpdateRequest) (*Wallet, error) {
@@ -299,7 +350,12 @@ func (*walletServiceEdge) stepClose(in *Key) (none txn.TypedStep[*Wallet], _ err
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, rkcyimpl.EmptyPayload(), func() *Wallet { return new(Wallet) }).AsCaller(), nil
+	return txn.TypedStep[*Wallet]{Step: txn.Step{
+		Concern: WalletConcern, Key: in.GetId(), Command: txn.CommandDelete,
+		Access: v1.Access_ACCESS_WRITE, Payload: rkcyimpl.EmptyPayload(),
+		Compensation:         txn.CommandCreate,
+		CompensateWithResult: true,
+	}, NewResult: func() *Wallet { return new(Wallet) }}.AsCaller(), nil
 }
 
 func (s *walletServiceEdge) Post(ctx context.Context, in *PostRequest) (*Receipt, error) {
