@@ -153,6 +153,16 @@ func Clone[T proto.Message](m T) T {
 	return c
 }
 
+// CloneIn is like Clone, but takes the memory from h unless that is nil.
+func CloneIn(h *wire.Heap, m proto.Message) proto.Message {
+	if g, ok := generated(m); ok && h != nil {
+		if c := g.CopyWire(h, false); c != nil {
+			return c
+		}
+	}
+	return Clone(m)
+}
+
 // Equal is like proto.Equal. It is faster if the result is true.
 func Equal(a, b proto.Message) bool {
 	if g, ok := a.(wire.Message); ok && g.EqualWire(b) {

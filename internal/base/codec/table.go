@@ -99,8 +99,8 @@ type typedTable struct {
 	// typ is that of an interfaceValue.
 	typ   unsafe.Pointer
 	table *table
-	// scalars serves Get.
-	scalars []scalar
+	// accessors is the result of Accessors.
+	accessors []Accessor
 }
 
 // typeOf returns the description of the type of m, or nil if it has no generated methods.
@@ -114,7 +114,7 @@ func typeOf(m proto.Message) *typedTable {
 	if _, ok := m.(wire.Message); !ok { // all dynamic messages have the same Go type
 		return nil
 	}
-	t := &typedTable{typ: typ, table: tableOf(m.ProtoReflect().Descriptor()), scalars: scalarsOf(m)}
+	t := &typedTable{typ: typ, table: tableOf(m.ProtoReflect().Descriptor()), accessors: bindAccessors(m)}
 	cached.Store(t)
 	return t
 }
