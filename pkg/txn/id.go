@@ -1,12 +1,11 @@
 package txn
 
 import (
-	"fmt"
-	"strings"
 	"time"
 
 	"github.com/google/uuid"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/keypart"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
@@ -39,49 +38,16 @@ func (id ID) Time() time.Time {
 // String returns the id in the standard UUID format.
 func (id ID) String() string { return uuid.UUID(id).String() }
 
-var (
-	escapePart   = strings.NewReplacer("%", "%25", "/", "%2F")
-	unescapePart = strings.NewReplacer("%25", "%", "%2F", "/")
-)
-
 // JoinKey builds one key from several values, such as JoinKey(user, article) for an instance that exists once per pair.
 // Unlike concatenation, it never gives two different pairs the same key: it joins the parts with "/", after escaping
 // "/" as %2F and "%" as %25 in each part. A single part is returned unchanged.
 //
 // If the .proto file declares several columns for a Concern's key, use the key type that is generated for it instead,
 // as in SeatKey{Show: show, Row: row}.
-func JoinKey(parts ...string) string {
-	if len(parts) == 1 {
-		return parts[0]
-	}
-	key := make([]byte, 0, 64)
-	for i, p := range parts {
-		if i > 0 {
-			key = append(key, '/')
-		}
-		key = append(key, escapePart.Replace(p)...)
-	}
-	return string(key)
-}
+func JoinKey(parts ...string) string { return keypart.Join(parts) }
 
 // SplitKey is the inverse of JoinKey for a key with n parts. It rejects a key that is not escaped
 // exactly as JoinKey would escape it, so different keys never have the same parts.
 func SplitKey(key string, n int) ([]string, error) {
-	if n == 1 {
-		return []string{key}, nil
-	}
-	parts := strings.Split(key, "/")
-	if len(parts) != n {
-		return nil, fmt.Errorf("the key has %d parts; want %d parts separated by /", len(parts), n)
-	}
-	if !strings.Contains(key, "%") { // nothing is escaped
-		return parts, nil
-	}
-	for i, p := range parts {
-		parts[i] = unescapePart.Replace(p)
-	}
-	if again := JoinKey(parts...); again != key {
-		return nil, fmt.Errorf("the key must be escaped as %s", again)
-	}
-	return parts, nil
+	return keypart.Split(make([]string, max(n, 0)), key, n)
 }

@@ -20,6 +20,14 @@ const (
 // keyPart is a field of a generated key type.
 type keyPart struct{ name, typ, column string }
 
+// asInt64 returns the expression for an integer part of the key k.
+func (part keyPart) asInt64() string {
+	if part.typ == "int32" {
+		return "int64(k." + part.name + ")"
+	}
+	return "k." + part.name
+}
+
 // keyParts returns the fields of the Concern's key type. It returns nil if the key is a single column that is not
 // an integer, because a string then needs no conversion.
 func (c *concernModel) keyParts() (parts []keyPart) {
@@ -117,24 +125,17 @@ func (p *goPrinter) typedKey() {
 	if parts == nil {
 		return
 	}
-	var texts, pointers []string
+	var pointers []string
 	p.doc(typ+" is the key of "+p.typ+" instances, with one field per column.", "")
 	p.P("type ", typ, " struct {")
 	for _, part := range parts {
 		p.P(part.name, " ", part.typ, " // column ", strconv.Quote(part.column))
-		text := "k." + part.name
-		if part.typ == "int32" {
-			text = "int64(" + text + ")"
-		}
-		if part.typ != "string" {
-			text = p.QualifiedGoIdent(strconvPackage.Ident("FormatInt")) + "(" + text + ", 10)"
-		}
-		texts, pointers = append(texts, text), append(pointers, "&k."+part.name)
+		pointers = append(pointers, "&k."+part.name)
 	}
 	p.P("}")
 	p.doc("String returns the key as it appears in the field "+string(p.key.Desc.Name())+" and in tools.", "")
 	p.P("func (k ", typ, ") String() string {")
-	p.P("return ", txnPackage.Ident("JoinKey"), "(", strings.Join(texts, ", "), ")")
+	p.joinKey(parts)
 	p.P("}")
 	p.doc("Parse"+typ+" is the inverse of "+typ+".String. Its errors have the code errcode.InvalidArgument.", "")
 	p.P("func Parse", typ, "(key string) (k ", typ, ", err error) {")
@@ -152,6 +153,27 @@ func (p *goPrinter) typedKey() {
 	p.P("}")
 	p.P("return k")
 	p.P("}")
+}
+
+// joinKey prints statements that return what txn.JoinKey would for the parts of k, with a single allocation.
+func (p *goPrinter) joinKey(parts []keyPart) {
+	if len(parts) == 1 { // an integer; the smallest ones need no allocation at all
+		p.P("return ", strconvPackage.Ident("FormatInt"), "(", parts[0].asInt64(), ", 10)")
+		return
+	}
+	p.P("key := make([]byte, 0, 128)")
+	for i, part := range parts {
+		key := "key"
+		if i > 0 {
+			key = "append(key, '/')"
+		}
+		if part.typ == "string" {
+			p.P("key = ", columnPackage.Ident("AppendKeyPart"), "(", key, ", k.", part.name, ")")
+		} else {
+			p.P("key = ", strconvPackage.Ident("AppendInt"), "(", key, ", ", part.asInt64(), ", 10)")
+		}
+	}
+	p.P("return string(key)")
 }
 
 var numericType = regexp.MustCompile(`^numeric(\(.*\))?$`)
@@ -190,8 +212,10 @@ func (p *goPrinter) decimals() {
 		field, number := string(c.field.Desc.Name()), int(c.field.Desc.Number())
 		get, set := p.methodName(c.field.GoName+"Decimal"), p.methodName("Set"+c.field.GoName+"Decimal")
 		p.doc(get+" returns "+field+", or zero if it is empty. It panics if "+field+" is not a finite number.", "")
-		p.P("func (x *", p.typ, ") ", get, "() ", decimalPackage.Ident("Decimal"), " { return ",
-			columnPackage.Ident("Decimal"), "(x, ", number, ") }")
+		p.P("func (x *", p.typ, ") ", get, "() ", decimalPackage.Ident("Decimal"), " {")
+		name := strconv.Quote(string(c.field.Desc.FullName()))
+		p.P("return ", columnPackage.Ident("ParseDecimal"), "(x.", getter(c.field), "(), ", name, ")")
+		p.P("}")
 		p.doc(set+" sets "+field+". The command is rejected unless d fits "+c.typ()+" without rounding.", "")
 		p.P("func (x *", p.typ, ") ", set, "(d ", decimalPackage.Ident("Decimal"), ") { ",
 			columnPackage.Ident("SetDecimal"), "(x, ", number, ", d) }")

@@ -9,16 +9,21 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/keypart"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
+// AppendKeyPart appends one of several parts of a key, and escapes it as txn.JoinKey does. The generated key types call it.
+func AppendKeyPart(key []byte, part string) []byte { return keypart.Append(key, part) }
+
 // ScanKey splits a key as txn.SplitKey does, and stores its parts through the given pointers, each of which must
 // be a *string, an *int32 or an *int64. Integers must be in PostgreSQL's output format, so that different keys
 // never have the same parts. Errors have the code errcode.InvalidArgument. The generated key parsers call it.
 func ScanKey(concern, key string, parts ...any) error {
-	texts, err := txn.SplitKey(key, len(parts))
+	var buffer keypart.Buffer
+	texts, err := keypart.Split(buffer[:], key, len(parts))
 	for i := 0; err == nil && i < len(parts); i++ {
 		switch part := parts[i].(type) {
 		case *string:
@@ -38,6 +43,10 @@ func ScanKey(concern, key string, parts ...any) error {
 }
 
 func scanInt[T int32 | int64](to *T, text string, bits int) error {
+	if n, ok := keypart.Natural(text); ok && int64(T(n)) == n {
+		*to = T(n)
+		return nil
+	}
 	n, err := strconv.ParseInt(text, 10, bits)
 	if err != nil || string(strconv.AppendInt(make([]byte, 0, 20), n, 10)) != text {
 		return fmt.Errorf("%q must be a %d-bit integer without a plus sign or leading zeros", text, bits)
@@ -46,20 +55,47 @@ func scanInt[T int32 | int64](to *T, text string, bits int) error {
 	return nil
 }
 
-// Decimal returns the number in a string field of m, or zero if the field is empty or not set. It panics if the
-// field holds any other text, including NaN and Infinity. The generated getters of numeric columns call it.
+// Decimal is [ParseDecimal] for a string field of m.
 func Decimal(m proto.Message, number protowire.Number) decimal.Decimal {
 	r := m.ProtoReflect()
 	field := r.Descriptor().Fields().ByNumber(number)
-	text := r.Get(field).String()
+	return ParseDecimal(r.Get(field).String(), string(field.FullName()))
+}
+
+// ParseDecimal returns the number in the text of the named field, or zero if the text is empty. It panics for any other
+// text, including NaN and Infinity. The generated getters of numeric columns call it.
+func ParseDecimal(text, field string) decimal.Decimal {
 	if text == "" {
 		return decimal.Decimal{}
 	}
+	if d, ok := shortDecimal(text); ok {
+		return d
+	}
 	d, err := decimal.NewFromString(text)
 	if err != nil { // the value is omitted because it may be sensitive
-		panic(fmt.Sprintf("field %s does not hold a finite number; check it with decimal.NewFromString first", field.FullName()))
+		panic(fmt.Sprintf("field %s does not hold a finite number; check it with decimal.NewFromString first", field))
 	}
 	return d
+}
+
+// shortDecimal is a faster decimal.NewFromString for a number such as 12.50, whose digits fit into an int64.
+func shortDecimal(text string) (_ decimal.Decimal, ok bool) {
+	if text == "" || len(text) > 18 {
+		return decimal.Decimal{}, false
+	}
+	var digits int64
+	exponent := 0
+	for i := range len(text) {
+		switch c := text[i]; {
+		case c-'0' <= 9:
+			digits = 10*digits + int64(c-'0')
+		case c == '.' && exponent == 0 && i > 0 && i < len(text)-1:
+			exponent = i + 1 - len(text)
+		default:
+			return decimal.Decimal{}, false
+		}
+	}
+	return decimal.New(digits, int32(exponent)), true
 }
 
 // CheckDecimals returns an error with errcode.InvalidArgument if [Decimal] would panic for one of the given fields

@@ -26,7 +26,7 @@ type OrderKey struct {
 
 // String returns the key as it appears in the field id and in tools.
 func (k OrderKey) String() string {
-	return txn.JoinKey(strconv.FormatInt(k.Id, 10))
+	return strconv.FormatInt(k.Id, 10)
 }
 
 // ParseOrderKey is the inverse of OrderKey.String. Its errors have the code errcode.InvalidArgument.
@@ -47,13 +47,17 @@ func (x *Order) Key() OrderKey {
 }
 
 // TotalDecimal returns total, or zero if it is empty. It panics if total is not a finite number.
-func (x *Order) TotalDecimal() decimal.Decimal { return column.Decimal(x, 3) }
+func (x *Order) TotalDecimal() decimal.Decimal {
+	return column.ParseDecimal(x.GetTotal(), "golden.existing.Order.total")
+}
 
 // SetTotalDecimal sets total. The command is rejected unless d fits numeric(10,2) without rounding.
 func (x *Order) SetTotalDecimal(d decimal.Decimal) { column.SetDecimal(x, 3, d) }
 
 // DiscountDecimal returns discount, or zero if it is empty. It panics if discount is not a finite number.
-func (x *Order) DiscountDecimal() decimal.Decimal { return column.Decimal(x, 4) }
+func (x *Order) DiscountDecimal() decimal.Decimal {
+	return column.ParseDecimal(x.GetDiscount(), "golden.existing.Order.discount")
+}
 
 // SetDiscountDecimal sets discount. The command is rejected unless d fits numeric without rounding.
 func (x *Order) SetDiscountDecimal(d decimal.Decimal) { column.SetDecimal(x, 4, d) }
@@ -503,7 +507,13 @@ type SeatKey struct {
 
 // String returns the key as it appears in the field id and in tools.
 func (k SeatKey) String() string {
-	return txn.JoinKey(k.Event, k.Row, strconv.FormatInt(int64(k.Number), 10), k.State, k.Since)
+	key := make([]byte, 0, 128)
+	key = column.AppendKeyPart(key, k.Event)
+	key = column.AppendKeyPart(append(key, '/'), k.Row)
+	key = strconv.AppendInt(append(key, '/'), int64(k.Number), 10)
+	key = column.AppendKeyPart(append(key, '/'), k.State)
+	key = column.AppendKeyPart(append(key, '/'), k.Since)
+	return string(key)
 }
 
 // ParseSeatKey is the inverse of SeatKey.String. Its errors have the code errcode.InvalidArgument.
@@ -733,7 +743,9 @@ func SeatMapping() rkcyimpl.Mapping {
 const PriceConcern = "price"
 
 // AmountDecimal returns amount, or zero if it is empty. It panics if amount is not a finite number.
-func (x *Price) AmountDecimal() decimal.Decimal { return column.Decimal(x, 2) }
+func (x *Price) AmountDecimal() decimal.Decimal {
+	return column.ParseDecimal(x.GetAmount(), "golden.existing.Price.amount")
+}
 
 // SetAmountDecimal sets amount. The command is rejected unless d fits numeric(12,2) without rounding.
 func (x *Price) SetAmountDecimal(d decimal.Decimal) { column.SetDecimal(x, 2, d) }

@@ -1022,7 +1022,10 @@ type RankKey struct {
 
 // String returns the key as it appears in the field id and in tools.
 func (k RankKey) String() string {
-	return txn.JoinKey(k.Player, k.Guild)
+	key := make([]byte, 0, 128)
+	key = column.AppendKeyPart(key, k.Player)
+	key = column.AppendKeyPart(append(key, '/'), k.Guild)
+	return string(key)
 }
 
 // ParseRankKey is the inverse of RankKey.String. Its errors have the code errcode.InvalidArgument.

@@ -28,7 +28,10 @@ type ShipmentKey struct {
 
 // String returns the key as it appears in the field id and in tools.
 func (k ShipmentKey) String() string {
-	return txn.JoinKey(strconv.FormatInt(int64(k.WId), 10), strconv.FormatInt(k.Id, 10))
+	key := make([]byte, 0, 128)
+	key = strconv.AppendInt(key, int64(k.WId), 10)
+	key = strconv.AppendInt(append(key, '/'), k.Id, 10)
+	return string(key)
 }
 
 // ParseShipmentKey is the inverse of ShipmentKey.String. Its errors have the code errcode.InvalidArgument.
@@ -49,7 +52,9 @@ func (x *Shipment) Key() ShipmentKey {
 }
 
 // TotalDecimal returns total, or zero if it is empty. It panics if total is not a finite number.
-func (x *Shipment) TotalDecimal() decimal.Decimal { return column.Decimal(x, 4) }
+func (x *Shipment) TotalDecimal() decimal.Decimal {
+	return column.ParseDecimal(x.GetTotal(), "golden.indexed.Shipment.total")
+}
 
 // SetTotalDecimal sets total. The command is rejected unless d fits numeric without rounding.
 func (x *Shipment) SetTotalDecimal(d decimal.Decimal) { column.SetDecimal(x, 4, d) }

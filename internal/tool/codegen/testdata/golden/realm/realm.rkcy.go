@@ -228,7 +228,10 @@ type PurseKey struct {
 
 // String returns the key as it appears in the field id and in tools.
 func (k PurseKey) String() string {
-	return txn.JoinKey(k.Realm, k.Id)
+	key := make([]byte, 0, 128)
+	key = column.AppendKeyPart(key, k.Realm)
+	key = column.AppendKeyPart(append(key, '/'), k.Id)
+	return string(key)
 }
 
 // ParsePurseKey is the inverse of PurseKey.String. Its errors have the code errcode.InvalidArgument.
@@ -541,7 +544,10 @@ type GuildKey struct {
 
 // String returns the key as it appears in the field id and in tools.
 func (k GuildKey) String() string {
-	return txn.JoinKey(k.Id, k.Realm)
+	key := make([]byte, 0, 128)
+	key = column.AppendKeyPart(key, k.Id)
+	key = column.AppendKeyPart(append(key, '/'), k.Realm)
+	return string(key)
 }
 
 // ParseGuildKey is the inverse of GuildKey.String. Its errors have the code errcode.InvalidArgument.

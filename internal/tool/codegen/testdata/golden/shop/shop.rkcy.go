@@ -25,7 +25,7 @@ type StockKey struct {
 
 // String returns the key as it appears in the field id and in tools.
 func (k StockKey) String() string {
-	return txn.JoinKey(strconv.FormatInt(int64(k.Id), 10))
+	return strconv.FormatInt(int64(k.Id), 10)
 }
 
 // ParseStockKey is the inverse of StockKey.String. Its errors have the code errcode.InvalidArgument.
@@ -292,7 +292,7 @@ type WalletKey struct {
 
 // String returns the key as it appears in the field id and in tools.
 func (k WalletKey) String() string {
-	return txn.JoinKey(strconv.FormatInt(k.Id, 10))
+	return strconv.FormatInt(k.Id, 10)
 }
 
 // ParseWalletKey is the inverse of WalletKey.String. Its errors have the code errcode.InvalidArgument.

@@ -262,7 +262,10 @@ type WalletKey struct {
 
 // String returns the key as it appears in the field id and in tools.
 func (k WalletKey) String() string {
-	return txn.JoinKey(strconv.FormatInt(int64(k.Realm), 10), strconv.FormatInt(int64(k.Number), 10))
+	key := make([]byte, 0, 128)
+	key = strconv.AppendInt(key, int64(k.Realm), 10)
+	key = strconv.AppendInt(append(key, '/'), int64(k.Number), 10)
+	return string(key)
 }
 
 // ParseWalletKey is the inverse of WalletKey.String. Its errors have the code errcode.InvalidArgument.

@@ -437,7 +437,10 @@ type MemberKey struct {
 
 // String returns the key as it appears in the field id and in tools.
 func (k MemberKey) String() string {
-	return txn.JoinKey(k.Org, k.User)
+	key := make([]byte, 0, 128)
+	key = column.AppendKeyPart(key, k.Org)
+	key = column.AppendKeyPart(append(key, '/'), k.User)
+	return string(key)
 }
 
 // ParseMemberKey is the inverse of MemberKey.String. Its errors have the code errcode.InvalidArgument.

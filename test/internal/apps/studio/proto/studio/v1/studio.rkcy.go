@@ -26,7 +26,10 @@ type StafferKey struct {
 
 // String returns the key as it appears in the field id and in tools.
 func (k StafferKey) String() string {
-	return txn.JoinKey(k.Org, k.User)
+	key := make([]byte, 0, 128)
+	key = column.AppendKeyPart(key, k.Org)
+	key = column.AppendKeyPart(append(key, '/'), k.User)
+	return string(key)
 }
 
 // ParseStafferKey is the inverse of StafferKey.String. Its errors have the code errcode.InvalidArgument.

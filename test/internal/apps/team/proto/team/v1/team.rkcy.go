@@ -224,7 +224,10 @@ type MemberKey struct {
 
 // String returns the key as it appears in the field id and in tools.
 func (k MemberKey) String() string {
-	return txn.JoinKey(k.Org, k.User)
+	key := make([]byte, 0, 128)
+	key = column.AppendKeyPart(key, k.Org)
+	key = column.AppendKeyPart(append(key, '/'), k.User)
+	return string(key)
 }
 
 // ParseMemberKey is the inverse of MemberKey.String. Its errors have the code errcode.InvalidArgument.
@@ -707,7 +710,10 @@ type DocKey struct {
 
 // String returns the key as it appears in the field id and in tools.
 func (k DocKey) String() string {
-	return txn.JoinKey(k.Org, k.Name)
+	key := make([]byte, 0, 128)
+	key = column.AppendKeyPart(key, k.Org)
+	key = column.AppendKeyPart(append(key, '/'), k.Name)
+	return string(key)
 }
 
 // ParseDocKey is the inverse of DocKey.String. Its errors have the code errcode.InvalidArgument.
@@ -1017,7 +1023,10 @@ type TaskKey struct {
 
 // String returns the key as it appears in the field id and in tools.
 func (k TaskKey) String() string {
-	return txn.JoinKey(k.Name, k.Org)
+	key := make([]byte, 0, 128)
+	key = column.AppendKeyPart(key, k.Name)
+	key = column.AppendKeyPart(append(key, '/'), k.Org)
+	return string(key)
 }
 
 // ParseTaskKey is the inverse of TaskKey.String. Its errors have the code errcode.InvalidArgument.
