@@ -15,6 +15,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/keypart"
 )
 
 // A Form converts text to PostgreSQL's output format for one type, so that the value in memory
@@ -92,27 +93,29 @@ func KeyRemedy(typ string, labels []string) string {
 }
 
 func textForm(limit int) Form {
-	return func(s string) (string, error) {
-		// The limit is in characters. A text has at least as many bytes, so most need not be counted.
-		if limit > 0 && len(s) > limit && utf8.RuneCountInString(s) > limit {
-			return "", fmt.Errorf("the text has %d characters, and at most %d are allowed", utf8.RuneCountInString(s), limit)
-		}
-		if codec.IsPlainText(s) {
-			return s, nil
-		}
-		return s, checkText(s)
+	return func(s string) (string, error) { return limitedText(s, limit) }
+}
+
+// limitedText is the Form of a text with a limit, which is 0 if there is none.
+func limitedText(s string, limit int) (string, error) {
+	// The limit is in characters. A text has at least as many bytes, so most need not be counted.
+	if limit > 0 && len(s) > limit && utf8.RuneCountInString(s) > limit {
+		return "", fmt.Errorf("the text has %d characters, and at most %d are allowed", utf8.RuneCountInString(s), limit)
 	}
+	if codec.IsPlainText(s) {
+		return s, nil
+	}
+	return s, checkText(s)
 }
 
 // paddedForm returns the Form for character(n). PostgreSQL pads values with insignificant spaces,
 // so the Form strips trailing spaces.
 func paddedForm(length int) Form {
-	text := textForm(length)
 	return func(s string) (string, error) {
-		if strings.HasSuffix(s, " ") {
-			s = strings.TrimRight(s, " ")
+		for s != "" && s[len(s)-1] == ' ' {
+			s = s[:len(s)-1]
 		}
-		return text(s)
+		return limitedText(s, length)
 	}
 }
 
@@ -126,8 +129,9 @@ func enumForm(labels []string) Form {
 }
 
 func integerForm(bits int) Form {
+	largest := int64(math.MaxInt64) >> (64 - bits)
 	return func(s string) (string, error) {
-		if n := wholeDigits(s); n > 0 && n == len(s) && n <= (bits-1)*3/10 { // a bit holds more than 0.3 digits
+		if n, ok := keypart.Natural(s); ok && n <= largest {
 			return s, nil
 		}
 		n, err := strconv.ParseInt(s, 10, bits)

@@ -2,12 +2,9 @@ package pgtype
 
 import (
 	"bytes"
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"net/url"
-	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -15,9 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -50,6 +46,9 @@ type IndexField struct {
 	// Nullable is true if the value can be NULL.
 	Nullable bool
 
+	// accessor and kind are those of Field. A nested field has neither.
+	accessor   codec.Accessor
+	kind       protoreflect.Kind
 	descending bool
 	domain     domain
 	precision  time.Duration // of a timestamp column
@@ -147,6 +146,7 @@ func indexFields(desc protoreflect.MessageDescriptor) (out []IndexField) {
 			f := IndexField{
 				Name: string(fd.Name()), Field: fd, Column: c, Part: part, Parts: len(columns),
 				Nullable: Nullable(fd) && !c.GetNotNull(), domain: domainOf(fd, c), precision: precisionOf(c.GetType()),
+				accessor: codec.AccessorOf(fd), kind: fd.Kind(),
 			}
 			if f.Parts > 1 {
 				f.Name = c.GetName()
@@ -239,37 +239,30 @@ func (x *SecondaryIndex) Layout() string {
 // Value returns the key of the list that contains an instance, or "" if the instance does not meet the index's
 // predicate.
 func (x *SecondaryIndex) Value(m proto.Message) string {
-	r := m.ProtoReflect()
-	if x.where != nil && !x.where.Matches(r) {
+	if x.where != nil && !x.where.Matches(m.ProtoReflect()) {
 		return ""
 	}
-	return listKey(readFields(make([]any, 0, 8), r, x.By))
+	return listKey(readCells(make([]cell, 0, 4), m, x.By))
 }
 
 // ValueOf returns the key of the list for the given values of the By fields. A nil pointer stands for NULL, and so
 // does a nil slice if the field is nullable.
 func (x *SecondaryIndex) ValueOf(arguments ...any) string {
-	values := make([]any, len(x.By))
-	for i, f := range x.By {
-		v := reflect.ValueOf(arguments[i])
-		switch {
-		case !v.IsValid(), (v.Kind() == reflect.Pointer || v.Kind() == reflect.Slice && f.Nullable) && v.IsNil():
-		case v.Kind() == reflect.Pointer && v.Elem().Kind() != reflect.Struct:
-			values[i] = f.canonical(v.Elem().Interface())
-		default:
-			values[i] = f.canonical(arguments[i])
-		}
+	cells := make([]cell, 0, 4)
+	for i := range x.By {
+		cells = append(cells, argumentCell(&x.By[i], arguments[i]))
 	}
-	return listKey(values)
+	return listKey(cells)
 }
 
 // Order returns the sort key of an instance.
-func (x *SecondaryIndex) Order(m proto.Message) (key []byte) {
-	for i, v := range readFields(make([]any, 0, 8), m.ProtoReflect(), x.order) {
+func (x *SecondaryIndex) Order(m proto.Message) []byte {
+	key := make([]byte, 0, 64)
+	for i, c := range readCells(make([]cell, 0, 4), m, x.order) {
 		// Unlike in a list, an unset field does not sort as zero. A bound selects one range of keys, and must exclude it.
-		key = x.order[i].appendSortKey(key, v)
+		key = c.appendSortKey(key, &x.order[i])
 	}
-	return key
+	return append([]byte(nil), key...)
 }
 
 // Leading returns the field that Bounds compares. ok is false if the lists are ordered only by a text key.
@@ -351,69 +344,3 @@ func (x *SecondaryIndex) Inputs(key string) (inputs []struct{ Field, Value strin
 	}
 	return inputs
 }
-
-// readFields returns the canonical values of fields. It uses the memory of buffer, which must be empty.
-func readFields(buffer []any, r protoreflect.Message, fields []IndexField) []any {
-	values := append(buffer, make([]any, len(fields))...)
-	var key []string
-	for i, f := range fields {
-		switch {
-		case f.Parts > 1:
-			if key == nil {
-				key, _ = txn.SplitKey(r.Get(f.Field).String(), f.Parts) // Fit rejects a malformed key
-			}
-			if key != nil {
-				values[i] = f.canonical(key[f.Part])
-			}
-		case len(f.Parents) > 0:
-			values[i] = f.readNested(r)
-		case !f.Nullable || r.Has(f.Field):
-			values[i] = f.canonical(r.Get(f.Field).Interface())
-		}
-	}
-	return values
-}
-
-// readNested returns the canonical value of a nested field. A field without presence is zero, not NULL, if the messages
-// around it are set.
-func (f IndexField) readNested(r protoreflect.Message) any {
-	for _, fd := range f.Parents {
-		if !r.Has(fd) {
-			return nil
-		}
-		r = r.Get(fd).Message()
-	}
-	if f.Field.HasPresence() && !r.Has(f.Field) {
-		return nil
-	}
-	return f.canonical(r.Get(f.Field).Interface())
-}
-
-// listKey joins canonical values into a valid key. The markers that begin with % cannot collide with text, in which
-// that character is escaped.
-func listKey(values []any) string {
-	if len(values) == 0 {
-		return "all"
-	}
-	parts := make([]string, len(values))
-	for i, v := range values {
-		if v == nil {
-			parts[i] = "%null"
-		} else {
-			parts[i] = escapeListKey.Replace(textOf(v))
-			if parts[i] == "" {
-				// An instance's key cannot be empty, and Value returns "" for an instance that is in no list.
-				parts[i] = "%empty"
-			}
-		}
-	}
-	key := strings.Join(parts, "/")
-	// The values are too long for a key, or contain bytes that a key cannot have.
-	if txnlimit.CheckKey(key) != nil {
-		sum := sha256.Sum256([]byte(key))
-		return "%sha256:" + hex.EncodeToString(sum[:])
-	}
-	return key
-}
-
-var escapeListKey = strings.NewReplacer("%", "%25", "/", "%2F")

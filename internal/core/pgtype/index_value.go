@@ -2,10 +2,12 @@ package pgtype
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"encoding/hex"
 	"fmt"
 	"math"
+	mathbits "math/bits"
 	"slices"
 	"strconv"
 	"strings"
@@ -204,6 +206,11 @@ func (f IndexField) compare(a, b any) int {
 	if aIsText && bIsText && f.domain != domainLabel { // a client chooses their length, so do not copy them
 		return strings.Compare(x, y)
 	}
+	m, aIsInteger := a.(int64)
+	n, bIsInteger := b.(int64)
+	if aIsInteger && bIsInteger && !f.descending {
+		return cmp.Compare(m, n)
+	}
 	var left, right [32]byte
 	return bytes.Compare(f.appendSortKey(left[:0], a), f.appendSortKey(right[:0], b))
 }
@@ -260,13 +267,12 @@ func appendBool(key []byte, b bool) []byte {
 
 // appendUint appends 0x80 plus the number of significant bytes, and then those bytes.
 func appendUint(key []byte, n uint64) []byte {
-	var all [8]byte
-	binary.BigEndian.PutUint64(all[:], n)
-	digits := all[:]
-	for len(digits) > 0 && digits[0] == 0 {
-		digits = digits[1:]
+	length := (mathbits.Len64(n) + 7) / 8
+	key = append(key, 0x80+byte(length))
+	for i := length - 1; i >= 0; i-- {
+		key = append(key, byte(n>>(8*i)))
 	}
-	return append(append(key, 0x80+byte(len(digits))), digits...) // there are at most 8 digits
+	return key
 }
 
 func appendInt(key []byte, n int64) []byte {
