@@ -1,6 +1,9 @@
 package indextree
 
-import "slices"
+import (
+	"math"
+	"slices"
+)
 
 // A page is split when it exceeds one of these limits, and is merged with a neighbor when a removal leaves less than a
 // quarter of both. A change logs one page of each level, so pages are about as small as their overhead allows.
@@ -18,19 +21,11 @@ func (n *node) capacity() int {
 	return leafBytes
 }
 
-// len returns the number of items.
-func (n *node) len() (count int) {
-	for it := (item{}); n.read(it.end, &it); {
-		count++
-	}
-	return count
-}
-
 // isSparse reports whether n is to be merged with a neighbor.
 func (n *node) isSparse() bool {
 	// One long bound can fill more than a quarter of an inner page, so the size alone does not show that it has stopped
 	// branching.
-	return len(n.items) < n.capacity()/4 && n.len() < maxItems/4 || n.hasOneChild()
+	return len(n.items) < n.capacity()/4 && n.count(maxItems/4) < maxItems/4 || n.hasOneChild()
 }
 
 // hasOneChild reports whether n is an inner page that does not branch.
@@ -42,7 +37,7 @@ func (n *node) hasOneChild() bool {
 // middle returns the two items between which n is to be split, and the number of entries before the second. That number
 // is 0 unless n is too large, and each half would have an entry or two children.
 func (e *edit) middle(n *node) (left, right item, count uint64) {
-	length := n.len()
+	length := n.count(math.MaxInt)
 	if length <= maxItems && len(n.items) <= n.capacity() {
 		return left, right, 0
 	}
@@ -108,7 +103,8 @@ func (e *edit) run() ([]Page, error) {
 		if err != nil {
 			return nil, err
 		}
-		items, err := e.store(root, whole, 0)
+		root.key = e.pageKey(whole.page)
+		items, err := e.store(nil, root, whole, 0)
 		if err != nil {
 			return nil, err
 		}
@@ -163,7 +159,7 @@ func (e *edit) apply(n node) (node, error) {
 		}
 	}
 	// If the merged page is too large, store splits it again, which shares the items evenly between the two pages.
-	items, err := e.store(child, it, spare)
+	items, err := e.store(make([]byte, 0, 128), child, it, spare)
 	return n.replace(it.start, it.end, items), err
 }
 
@@ -187,21 +183,21 @@ func (e *edit) merge(parent, child *node, it *item, previous int) (spare uint64,
 	}
 	// The merged item keeps the left one's page and lower bound. It spans both items, so that apply replaces both.
 	left.count, left.end = left.count+right.count, right.end
-	*it, *child = left, node{height: child.height, items: slices.Concat(items...)}
+	*it, *child = left, node{height: child.height, items: slices.Concat(items...), key: e.pageKey(left.page)}
 	return right.page, err
 }
 
-// store writes n to the page of it, and returns the items that replace it in the parent. If n is too large, its second
-// half goes to spare or, if that is 0, to a new page. Otherwise spare is deleted.
-func (e *edit) store(n node, it item, spare uint64) (items []byte, err error) {
-	write := func(page uint64, n node) { e.pages = append(e.pages, Page{pageKey(e.Root, page), n.encode()}) }
+// store writes n to the page of it, whose key n must have, and appends the items that replace it in the parent. If n is
+// too large, its second half goes to spare or, if that is 0, to a new page. Otherwise spare is deleted.
+func (e *edit) store(items []byte, n node, it item, spare uint64) (_ []byte, err error) {
+	write := func(key string, n node) { e.pages = append(e.pages, Page{key, n.encode()}) }
 	left, right, count := e.middle(&n)
 	if count == 0 {
 		if spare != 0 {
-			write(spare, node{})
+			write(e.pageKey(spare), node{})
 		}
-		write(it.page, n)
-		return appendChild(make([]byte, 0, 32), it), nil
+		write(n.key, n)
+		return appendChild(items, it), nil
 	}
 	second := item{Entry: right.Entry, page: spare, count: it.count - count}
 	if n.height == 0 {
@@ -213,16 +209,16 @@ func (e *edit) store(n node, it item, spare uint64) (items []byte, err error) {
 		second.page, err = e.newPage()
 	}
 	it.count = count
-	write(it.page, node{height: n.height, items: n.items[:right.start]})
-	write(second.page, node{height: n.height, items: n.items[right.start:]})
-	return appendChild(appendChild(nil, it), second), err
+	write(n.key, node{height: n.height, items: n.items[:right.start]})
+	write(e.pageKey(second.page), node{height: n.height, items: n.items[right.start:]})
+	return appendChild(appendChild(items, it), second), err
 }
 
 // newPage returns the number of a page that does not exist.
 func (e *edit) newPage() (uint64, error) {
 	e.lastPage++
 	// If the page exists, the root is older than the rest of the list, and writing the page would destroy entries.
-	content, err := e.Read(pageKey(e.Root, e.lastPage))
+	content, err := e.Read(e.pageKey(e.lastPage))
 	if content != nil {
 		err = e.errDamaged(e.lastPage)
 	}

@@ -3,6 +3,7 @@ package indextree
 import (
 	"cmp"
 
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -17,6 +18,8 @@ type List struct {
 	Root string
 	// Read returns the content of a page, or nil if it does not exist. The List does not modify the content.
 	Read func(key string) ([]byte, error)
+	// Heap, if not nil, is the memory for the keys of pages.
+	Heap *wire.Heap
 }
 
 func (l List) root() (node, error) {
@@ -26,8 +29,10 @@ func (l List) root() (node, error) {
 
 // child returns the page to which an item of parent refers.
 func (l List) child(parent *node, it *item) (node, error) {
-	content, err := l.Read(pageKey(l.Root, it.page))
+	key := l.pageKey(it.page)
+	content, err := l.Read(key)
 	n := decode(content)
+	n.key = key
 	// An empty page is never stored, so this one is missing. Checking the height also ends a descent through damaged
 	// pages that form a cycle.
 	if err == nil && (len(n.items) == 0 || n.height != parent.height-1) {

@@ -97,6 +97,8 @@ type node struct {
 	items []byte
 	// content is the encoding of the fields above, or nil.
 	content []byte
+	// key is set only in a result of List.child, and in what replaces that.
+	key string
 }
 
 // item is an entry of a leaf, or a child of an inner page. The Entry of a child is the lower bound of its entries.
@@ -116,7 +118,7 @@ func decode(content []byte) node {
 	if n <= 0 || m <= 0 {
 		return node{}
 	}
-	return node{height, last, content[n+m:], content}
+	return node{height: height, lastPage: last, items: content[n+m:], content: content}
 }
 
 // replace returns the page that has other bytes in place of items[start:end].
@@ -149,36 +151,85 @@ func appendChild(items []byte, child item) []byte {
 }
 
 // read sets it to the item that starts at an offset. It reports false at the end of the page, or at malformed bytes.
+//
+// An operation reads so many items that the usual one, with short lengths and numbers, must take no further call.
 func (n *node) read(start int, it *item) bool {
+	b := n.items
+	if start == len(b) {
+		return false
+	}
+	orderEnd, keyEnd := shortEntry(b, start)
+	page, count, end := uint64(0), uint64(1), keyEnd
+	if n.height > 0 {
+		page, end = shortNumber(b, end)
+		count, end = shortNumber(b, end)
+	}
+	if end > len(b) {
+		return n.readAny(start, it)
+	}
+	it.page, it.count, it.start, it.end = page, count, start, end
+	it.Order, it.Key = b[start+1:orderEnd], b[orderEnd+1:keyEnd]
+	return true
+}
+
+// count returns the number of items that read finds, but at most limit. It decodes only the unusual ones.
+func (n *node) count(limit int) (count int) {
+	b := n.items
+	for start := 0; start < len(b) && count < limit; count++ {
+		_, end := shortEntry(b, start)
+		if n.height > 0 {
+			_, end = shortNumber(b, end)
+			_, end = shortNumber(b, end)
+		}
+		if end > len(b) {
+			var it item
+			if !n.readAny(start, &it) {
+				break
+			}
+			end = it.end
+		}
+		start = end
+	}
+	return count
+}
+
+// shortEntry delimits the entry at an offset within b, if both its lengths take one byte. Otherwise keyEnd is beyond b.
+func shortEntry(b []byte, at int) (orderEnd, keyEnd int) {
+	orderEnd = at + 1 + int(b[at])
+	if orderEnd >= len(b) || b[at]|b[orderEnd] >= 0x80 {
+		return 0, len(b) + 1
+	}
+	return orderEnd, orderEnd + 1 + int(b[orderEnd])
+}
+
+// shortNumber decodes a varint of up to three bytes at an offset. For anything else, end is beyond b.
+func shortNumber(b []byte, at int) (n uint64, end int) {
+	for shift := 0; shift < 21 && at < len(b); shift, at = shift+7, at+1 {
+		n |= uint64(b[at]&0x7f) << shift
+		if b[at] < 0x80 {
+			return n, at + 1
+		}
+	}
+	return 0, len(b) + 1
+}
+
+// readAny is read without shortcuts.
+func (n *node) readAny(start int, it *item) bool {
 	var a, b, c, d int
 	rest := n.items[start:]
-	it.Order, a = shortBytes(rest)
-	if a == 0 {
-		it.Order, a = protowire.ConsumeBytes(rest)
-	}
+	it.Order, a = protowire.ConsumeBytes(rest)
 	// A negative length means malformed bytes. max keeps the slices valid until the one check below.
-	it.Key, b = shortBytes(rest[max(a, 0):])
-	if b == 0 {
-		it.Key, b = protowire.ConsumeBytes(rest[max(a, 0):])
-	}
+	it.Key, b = protowire.ConsumeBytes(rest[max(a, 0):])
 	if a < 0 || b < 0 {
 		return false
 	}
-	it.count = 1
+	it.page, it.count = 0, 1
 	if n.height > 0 {
 		it.page, c = binary.Uvarint(rest[a+b:])
 		it.count, d = binary.Uvarint(rest[a+b+max(c, 0):])
 	}
 	it.start, it.end = start, start+a+b+c+d
 	return n.height == 0 || c > 0 && d > 0
-}
-
-// shortBytes is the common case of protowire.ConsumeBytes, which the compiler can inline. n is 0 in all other cases.
-func shortBytes(b []byte) (value []byte, n int) {
-	if len(b) == 0 || b[0] >= 0x80 || int(b[0]) >= len(b) {
-		return nil, 0
-	}
-	return b[1 : 1+b[0]], 1 + int(b[0])
 }
 
 // all yields the same variable for each item.
@@ -209,11 +260,14 @@ func (n *node) seek(e Entry) (found item, previous int, skipped uint64) {
 }
 
 // pageKey returns the key of a page. The root has the number 0.
-func pageKey(root string, page uint64) string {
+func pageKey(root string, page uint64) string { return List{Root: root}.pageKey(page) }
+
+func (l List) pageKey(page uint64) string {
 	if page == 0 {
-		return root
+		return l.Root
 	}
-	return root + logrecord.PageInfix + strconv.FormatUint(page, 10)
+	key := append(append(make([]byte, 0, 128), l.Root...), logrecord.PageInfix...)
+	return l.Heap.Text(strconv.AppendUint(key, page, 10))
 }
 
 // RootOf returns the key of the root of the list to which a page belongs.
