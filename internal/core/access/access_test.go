@@ -59,6 +59,10 @@ func TestLevel(t *testing.T) {
 			if got := rule.Level(caller, instance); got != c.want[j] {
 				t.Errorf("case %d, %+v: level %d, want %d", i, caller, got, c.want[j])
 			}
+			isWriter := c.want[j] == full && rule.MayWrite(caller, full) && !rule.NeedsRole(caller, instance)
+			if rule.OwnershipSuffices(caller.Name, instance) && !isWriter {
+				t.Errorf("case %d, %+v: ownership must not suffice", i, caller)
+			}
 		}
 		if got := rule.Level(callers[3], &guarded.Diary{}); got != c.unowned {
 			t.Errorf("case %d: level %d for empty values, want %d", i, got, c.unowned)

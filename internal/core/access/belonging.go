@@ -26,13 +26,18 @@ func (r *Rule) IsClaimed(instance proto.Message) bool {
 	if r.claimsAll() {
 		return true
 	}
-	m := instance.ProtoReflect()
-	for _, fd := range r.Owner {
-		if m.Get(fd).String() != "" {
+	for i := range r.owners {
+		if owner, _ := r.owners[i].Text(instance); owner != "" {
 			return true
 		}
 	}
 	return r.Tenant != nil && r.TenantOf(instance) != "" // the tenant of a rule's readers owns nothing
+}
+
+// OwnershipSuffices reports whether a signed-in end user with the given name owns an instance, which may be nil, under a rule
+// that asks nothing else of an owner. The user then has the level Full and may write, whatever its tenant and role.
+func (r *Rule) OwnershipSuffices(name string, instance proto.Message) bool {
+	return instance != nil && r.Tenant == nil && !r.Custom && r.isOwner(name, instance)
 }
 
 // ImpliedBy returns the instance that the named user could create under a key, if the key alone names an owner or a tenant.

@@ -4,13 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/keypart"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -73,12 +73,8 @@ func (c Column) In(field string) string {
 	if c.Parts == 0 {
 		return field
 	}
-	// A request resolves its tenant several times, so the usual key is split without allocating.
-	if c.Parts == 2 && strings.Count(field, "/") == 1 && !strings.Contains(field, "%") {
-		first, second, _ := strings.Cut(field, "/")
-		return [...]string{first, second}[c.Part]
-	}
-	parts, err := txn.SplitKey(field, c.Parts)
+	var buffer keypart.Buffer
+	parts, err := keypart.Split(buffer[:], field, c.Parts)
 	if err != nil {
 		return ""
 	}
@@ -235,7 +231,8 @@ func (r *Rule) TenantOf(instance proto.Message) string {
 	if instance == nil || r.TenantColumn.Field == nil {
 		return ""
 	}
-	return r.TenantColumn.Of(instance.ProtoReflect())
+	field, _ := r.tenant.Text(instance)
+	return r.TenantColumn.In(field)
 }
 
 // Admits reports whether the rule shows anything to the users of a tenant who have the given role. The empty role is that

@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -49,13 +48,17 @@ func (r *Rule) NeedsRole(c txn.Caller, instance proto.Message) bool {
 	if r.Members == nil {
 		return false
 	}
-	return r.Tenant != nil || r.Custom || instance == nil || !r.isOwner(c, instance.ProtoReflect())
+	return r.Tenant != nil || r.Custom || instance == nil || !r.isOwner(c.Name, instance)
 }
 
-// isOwner reports whether an owner field names c. A caller without a name must not match an empty field.
-func (r *Rule) isOwner(c txn.Caller, m protoreflect.Message) bool {
-	names := func(fd protoreflect.FieldDescriptor) bool { return m.Get(fd).String() == c.Name }
-	return c.Name != "" && slices.ContainsFunc(r.Owner, names)
+// isOwner reports whether an owner field holds a caller's name. A caller without a name must not match an empty field.
+func (r *Rule) isOwner(name string, instance proto.Message) bool {
+	for i := range r.owners {
+		if owner, _ := r.owners[i].Text(instance); owner == name {
+			return name != ""
+		}
+	}
+	return false
 }
 
 // OwnersOnly reports whether a list of the end user c has only instances that name it in an owner field.

@@ -38,7 +38,7 @@ func (v View) Response(in Response) (_ proto.Message, hidden bool, _ error) {
 	}
 	if p := rs.planOf(m.Descriptor()); in.Authorized && p.rule != nil {
 		// During a release, the processor may still have a rule with fewer private fields.
-		if !p.rule.Custom && !p.rule.isOwner(c, m) {
+		if !p.rule.Custom && !p.rule.isOwner(c.Name, in.Message) {
 			m = p.rule.Mask(m.Interface()).ProtoReflect()
 		}
 		m, _ = rs.filterFields(w, m, p, false)

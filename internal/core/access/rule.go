@@ -9,6 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/keypart"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -48,6 +50,10 @@ type Rule struct {
 	// finds a superset of the visible instances.
 	Custom bool
 
+	// owners reads the fields of Owner, and tenant that of TenantColumn. identity reads those of the key, the creator and the
+	// tenant that exist.
+	owners, identity []codec.Accessor
+	tenant           codec.Accessor
 	// predicate implements Custom. If it is missing, the rule hides every instance.
 	predicate func(txn.Caller, proto.Message) Level
 	// writable lists the fields that an end user's create or update may set. If it is nil, all fields are writable.
@@ -170,7 +176,21 @@ func Parse(message protoreflect.MessageDescriptor, v *rkcyv1.Visibility) (*Rule,
 	if len(p.errs) > 0 {
 		return nil, errors.Join(p.errs...)
 	}
+	r.owners, r.identity = accessorsOf(r.Owner...), accessorsOf(r.key, r.creator(), r.Tenant)
+	if r.TenantColumn.Field != nil {
+		r.tenant = codec.AccessorOf(r.TenantColumn.Field)
+	}
 	return r, nil
+}
+
+// accessorsOf returns the accessors of the fields that are not nil.
+func accessorsOf(fields ...protoreflect.FieldDescriptor) (all []codec.Accessor) {
+	for _, fd := range fields {
+		if fd != nil {
+			all = append(all, codec.AccessorOf(fd))
+		}
+	}
+	return all
 }
 
 func keyOf(message protoreflect.MessageDescriptor) protoreflect.FieldDescriptor {
@@ -272,7 +292,7 @@ func (r *Rule) CheckKey(key string) *txn.Error {
 	if r.keyColumns < 2 {
 		return nil
 	}
-	if _, err := txn.SplitKey(key, r.keyColumns); err != nil {
+	if err := keypart.Check(key, r.keyColumns); err != nil {
 		return txn.Errorf(errcode.InvalidArgument, "%q is not a key of a %s: %v; to escape the parts, "+
 			"use the generated key type in Go, or joinKey in TypeScript", key, r.newInstance().ProtoReflect().Descriptor().Name(), err)
 	}
@@ -301,7 +321,7 @@ func (r *Rule) Level(c txn.Caller, instance proto.Message) Level {
 	if instance == nil {
 		return None
 	}
-	level := r.declaredLevel(c, instance.ProtoReflect())
+	level := r.declaredLevel(c, instance)
 	if r.Custom && level > None {
 		return min(level, r.customLevel(c, instance))
 	}
@@ -315,7 +335,7 @@ func (r *Rule) SeesList(c txn.Caller, inputs []struct{ Field, Value string }) bo
 		return false
 	}
 	common, private := r.commonTo(inputs)
-	level := r.declaredLevel(c, common)
+	level := r.declaredLevel(c, common.Interface())
 	return level == Full || level == Shared && !private
 }
 
@@ -346,21 +366,21 @@ func (r *Rule) commonTo(inputs []struct{ Field, Value string }) (common protoref
 }
 
 // declaredLevel returns the highest level that the declared fields allow.
-func (r *Rule) declaredLevel(c txn.Caller, m protoreflect.Message) Level {
+func (r *Rule) declaredLevel(c txn.Caller, m proto.Message) Level {
 	switch {
 	case IsAnonymous(c) && !r.Anonymous: // the instance is nested in one that anonymous users see
 		return None
 	// A caller without a tenant or a name must not match the instances in which that field is empty.
-	case r.Tenant != nil && (c.Tenant == "" || !r.Admits(c.Role) || r.TenantColumn.Of(m) != c.Tenant):
-		if r.HoldsMemberships() && c.Name != "" && r.Members.User.Of(m) == c.Name { // or users could not find their tenants
-			return Shared
+	case r.Tenant != nil && (c.Tenant == "" || !r.Admits(c.Role) || r.TenantOf(m) != c.Tenant):
+		if r.HoldsMemberships() && c.Name != "" && r.Members.User.Of(m.ProtoReflect()) == c.Name {
+			return Shared // or users could not find their tenants
 		}
 		return None
-	case r.isOwner(c, m):
+	case r.isOwner(c.Name, m):
 		return Full
 	case r.Public, r.Tenant != nil && len(r.Owner) == 0:
 		return Shared
-	case r.IsReader(c.Role) && c.Tenant != "" && r.TenantColumn.Of(m) == c.Tenant:
+	case r.IsReader(c.Role) && c.Tenant != "" && r.TenantOf(m) == c.Tenant:
 		return Shared
 	case r.Custom && len(r.Owner) == 0: // the predicate decides alone, and can only lower this level
 		return Full

@@ -34,7 +34,7 @@ func (r *Rule) PrepareUpdate(all *Rules, c txn.Caller, instance, in proto.Messag
 	if len(paths) == 0 { // an update without paths would replace the whole instance
 		return nil, txn.Errorf(errcode.PermissionDenied, "end users may not set any field of a %s", md.Name())
 	}
-	v := r.viewOf(cmp.Or(all, &Rules{}), c, instance)
+	v := r.viewOf(all, c, instance)
 	var apply []string
 	for _, path := range paths {
 		name, _, nested := strings.Cut(path, ".")
@@ -44,11 +44,11 @@ func (r *Rule) PrepareUpdate(all *Rules, c txn.Caller, instance, in proto.Messag
 		}
 		mayChange := r.isWritable(fd) || r.isIdentity(fd) // CheckChange checks the latter
 		// Writing back what was read of a partly hidden field would erase the rest.
-		if (!mayChange || v.mayHide(fd)) && equalAt(v.visible, in.ProtoReflect(), path) {
+		if (!mayChange || v.mayHide(fd)) && equalAt(v.visible(), in.ProtoReflect(), path) {
 			continue
 		}
-		sets := nested || in.ProtoReflect().Has(fd)
-		if !mayChange || sets && v.mayDisplace(fd) {
+		setsMember := fd.ContainingOneof() != nil && (nested || in.ProtoReflect().Has(fd))
+		if !mayChange || setsMember && v.mayDisplace(fd) {
 			return nil, errField(fd, "end users may not change the field %s of a %s; leave it out, or send its current value",
 				fd.Name(), md.Name())
 		}
@@ -72,49 +72,63 @@ func (r *Rule) PrepareUpdate(all *Rules, c txn.Caller, instance, in proto.Messag
 
 // view is an instance as an end user would read it.
 type view struct {
-	rule    *Rule
-	level   Level
-	visible protoreflect.Message
-	// nesting lists the fields that can contain instances, which have rules of their own.
-	nesting []protoreflect.FieldDescriptor
+	rule     *Rule
+	all      *Rules
+	caller   txn.Caller
+	instance proto.Message
+	level    Level
+	// plan lists the fields that can contain instances, which have rules of their own.
+	plan *plan
+	// shown caches the result of visible.
+	shown protoreflect.Message
 }
 
 func (r *Rule) viewOf(all *Rules, c txn.Caller, instance proto.Message) view {
-	p := all.planOf(instance.ProtoReflect().Descriptor())
-	v := view{rule: r, level: r.Level(c, instance), nesting: p.fields}
-	if len(p.fields) > 0 { // the application's predicates get the instances within it, and must not reach the stored one
+	if all == nil {
+		all = &Rules{}
+	}
+	return view{
+		rule: r, all: all, caller: c, instance: instance, level: r.Level(c, instance),
+		plan: all.planOf(instance.ProtoReflect().Descriptor()),
+	}
+}
+
+// visible returns the fields that the end user sees. Most updates set only writable fields, and never need them.
+func (v *view) visible() protoreflect.Message {
+	if v.shown != nil {
+		return v.shown
+	}
+	instance := v.instance
+	if len(v.plan.fields) > 0 { // the application's predicates get the instances within it, and must not reach the stored one
 		instance = codec.Clone(instance)
 	}
 	instance = txnlimit.WithoutUnknown(instance)
 	if v.level < Full {
-		instance = r.Mask(instance)
+		instance = v.rule.Mask(instance)
 	}
-	v.visible, _ = all.filterFields(viewer{Caller: c}, instance.ProtoReflect(), p, false)
-	return v
+	v.shown, _ = v.all.filterFields(viewer{Caller: v.caller}, instance.ProtoReflect(), v.plan, false)
+	return v.shown
 }
 
 // mayHide reports whether the view can lack some or all of a field's value.
-func (v view) mayHide(fd protoreflect.FieldDescriptor) bool {
+func (v *view) mayHide(fd protoreflect.FieldDescriptor) bool {
 	private := slices.Contains(v.rule.Private, fd) || slices.Contains(v.rule.partlyPrivate, fd)
-	return v.level < Full && private || slices.Contains(v.nesting, fd)
+	return v.level < Full && private || slices.Contains(v.plan.fields, fd)
 }
 
 // mayErase reports whether a path that begins with fd includes a nested sensitive field that the view lacks.
-func (v view) mayErase(fd protoreflect.FieldDescriptor, path string) bool {
+func (v *view) mayErase(fd protoreflect.FieldDescriptor, path string) bool {
 	if v.level == Full || !slices.Contains(v.rule.partlyPrivate, fd) {
 		return false
 	}
-	_, last, hidden := resolve(v.visible, path)
+	_, last, hidden := resolve(v.visible(), path)
 	return hidden != nil || last != nil && holds(last, sensitive.Field)
 }
 
-// mayDisplace reports whether setting fd could clear a member of its oneof that end users may not change.
-func (v view) mayDisplace(fd protoreflect.FieldDescriptor) bool {
+// mayDisplace reports whether setting fd, which is in a oneof, could clear another member that end users may not change.
+func (v *view) mayDisplace(fd protoreflect.FieldDescriptor) bool {
 	oneof := fd.ContainingOneof()
-	if oneof == nil {
-		return false
-	}
-	if current := v.visible.WhichOneof(oneof); current != nil {
+	if current := v.visible().WhichOneof(oneof); current != nil {
 		return current != fd && !v.rule.isWritable(current)
 	}
 	// The oneof looks empty. Whether it is must make no difference.
@@ -143,5 +157,8 @@ func equalAt(a, b protoreflect.Message, path string) bool {
 
 // fieldNamed returns the field with the given .proto name or JSON name, or nil.
 func fieldNamed(md protoreflect.MessageDescriptor, name string) protoreflect.FieldDescriptor {
-	return cmp.Or(md.Fields().ByName(protoreflect.Name(name)), md.Fields().ByJSONName(name))
+	if fd := md.Fields().ByName(protoreflect.Name(name)); fd != nil {
+		return fd
+	}
+	return md.Fields().ByJSONName(name)
 }

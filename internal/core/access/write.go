@@ -108,15 +108,16 @@ func fill(m protoreflect.Message, fd protoreflect.FieldDescriptor, attribute, va
 
 // CheckChange checks the instance that an end user's create or update has produced. before is nil for a create.
 func (r *Rule) CheckChange(c txn.Caller, before, after proto.Message) error {
-	m := after.ProtoReflect()
-	for _, fd := range []protoreflect.FieldDescriptor{r.key, r.creator(), r.Tenant} {
-		if fd != nil && before != nil && m.Get(fd).String() != before.ProtoReflect().Get(fd).String() {
-			return errField(fd, "end users may not change the field %s of a %s", fd.Name(), m.Descriptor().Name())
+	for i := 0; before != nil && i < len(r.identity); i++ {
+		field := &r.identity[i]
+		was, _ := field.Text(before)
+		if is, _ := field.Text(after); is != was {
+			return errField(field.Field, "end users may not change the field %s of a %s", field.Field.Name(), field.Field.Parent().Name())
 		}
 	}
 	// Other fields can decide the level too. A caller must not plant an instance in someone else's view.
 	if !r.MayWrite(c, r.Level(c, after)) {
-		return txn.Errorf(errcode.PermissionDenied, "the %s would not belong to the caller", m.Descriptor().Name())
+		return txn.Errorf(errcode.PermissionDenied, "the %s would not belong to the caller", after.ProtoReflect().Descriptor().Name())
 	}
 	return nil
 }
