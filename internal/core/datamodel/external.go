@@ -53,7 +53,7 @@ func (c *Command) Prepare(v *rkcyv1.Visit, instance *rkcyv1.Instance) *ExternalC
 	call := &ExternalCall{command: c, instance: instance, payload: step.GetPayload()}
 	if needsPermit(v, step) {
 		decoded, _ := s.decode(instance, step.GetKey())
-		call.permit = s.permit(v, c, step, decoded)
+		call.permit = s.permit(nil, v, c, step, decoded)
 	}
 	call.Unmet, call.Refusal = s.checkPrecondition(v, step, instance, &call.permit), call.permit.denial
 	// Before the first call, a refusal stops the saga like an unmet precondition. Later, the calls so far must be undone.
@@ -79,7 +79,7 @@ func (e *ExternalCall) Run(ctx concern.Call) (value []byte, err error) {
 		return nil, err
 	}
 	var result proto.Message
-	if err := lend(c.Name, instance, func(given proto.Message) (err error) {
+	if err := lend(nil, c.Name, instance, func(given proto.Message) (err error) {
 		result, err = c.External.Call(ctx, given, in)
 		return err
 	}); err != nil {

@@ -16,9 +16,9 @@ import (
 // checkFinite refuses a new NaN or infinity in a numeric column, which would spoil every sum over it. An instance that
 // has one already may keep it, so that its other fields can still change.
 func (s *Concern) checkFinite(stored *rkcyv1.Instance, after proto.Message) error {
-	for _, n := range s.numerics {
-		value, _ := codec.Get(after, n.Field)
-		text := value.String()
+	for i := range s.numerics {
+		n := &s.numerics[i]
+		text, _ := n.Text(after)
 		if !n.NotFinite(text) {
 			continue
 		}
@@ -35,8 +35,9 @@ func (s *Concern) checkFinite(stored *rkcyv1.Instance, after proto.Message) erro
 // A number that is not finite, and that the command removes, appears as 0. The validator's decimal getter would panic on
 // it, and nobody could repair the instance.
 func (s *Concern) forValidation(before, after proto.Message) proto.Message {
-	for _, n := range s.numerics {
-		text := before.ProtoReflect().Get(n.Field).String()
+	for i := range s.numerics {
+		n := &s.numerics[i]
+		text, _ := n.Text(before)
 		if !n.NotFinite(text) {
 			continue
 		}

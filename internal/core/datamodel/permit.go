@@ -8,6 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -27,6 +28,8 @@ type permit struct {
 	level access.Level
 	// payload replaces the payload of the step.
 	payload []byte
+	// update takes the place of payload in an update.
+	update assignment
 	// keepResult is true if the result must not be masked, because a compensation restores the instance from it.
 	keepResult bool
 }
@@ -36,8 +39,8 @@ func needsPermit(v *rkcyv1.Visit, s *rkcyv1.Step) bool {
 	return s.GetAsCaller() && v.GetTxn().GetEndUser() && s.GetCommand() != txnctx.CommandRole
 }
 
-// permit applies the rule to a step for which needsPermit is true. instance is nil if it does not exist.
-func (s *Concern) permit(v *rkcyv1.Visit, c *Command, step *rkcyv1.Step, instance proto.Message) permit {
+// permit applies the rule to a step for which needsPermit is true. instance is nil if it does not exist, and h may be nil.
+func (s *Concern) permit(h *wire.Heap, v *rkcyv1.Visit, c *Command, step *rkcyv1.Step, instance proto.Message) permit {
 	caller, _ := s.callerAt(v, step, instance)
 	level, name := s.rule.Level(caller, instance), s.Definition.Name
 	p := permit{
@@ -69,7 +72,7 @@ func (s *Concern) permit(v *rkcyv1.Visit, c *Command, step *rkcyv1.Step, instanc
 			"the result of %s could reveal private fields of %s %q, which the caller may not see",
 			c.Name, name, step.GetKey())
 	case c.Name == txn.CommandUpdate:
-		p.payload, err = s.prepareUpdate(caller, instance, p.payload, cannotKnow(v, c, instance))
+		p.update, err = s.prepareUpdate(h, caller, instance, p.payload, cannotKnow(v, c, instance))
 	}
 	p.denial = txn.AsError(err)
 	return p
@@ -88,27 +91,21 @@ func (s *Concern) prepareCreate(caller txn.Caller, raw []byte) ([]byte, error) {
 }
 
 // prepareUpdate returns the payload of an end user's update, which names only fields that the caller may set.
-func (s *Concern) prepareUpdate(caller txn.Caller, instance proto.Message, raw []byte, sameSchema bool) (_ []byte, err error) {
-	change := &rkcyv1.UpdatePayload{}
-	if err = decodePayload(raw, "payload", txn.CommandUpdate, change); err != nil {
-		return nil, err
+func (s *Concern) prepareUpdate(
+	h *wire.Heap, caller txn.Caller, instance proto.Message, raw []byte, sameSchema bool,
+) (a assignment, _ error) {
+	change, err := decodeUpdate(h, raw)
+	if err != nil {
+		return a, err
 	}
 	if len(change.GetPaths()) == 0 && !sameSchema && hasUnknown(instance) {
-		return nil, errNewer(s, instance.ProtoReflect().Descriptor()) // the paths would omit fields that the sender knows
+		return a, errNewer(s, instance.ProtoReflect().Descriptor()) // the paths would omit fields that the sender knows
 	}
-	in := s.Definition.New()
-	if err = decodePayload(change.GetValue(), "value", txn.CommandUpdate, in); err != nil {
-		return nil, err
+	if a, err = s.assignmentOf(h, change); err != nil {
+		return a, err
 	}
-	change.Paths, err = s.rule.PrepareUpdate(s.Rules, caller, instance, in, change.GetPaths())
-	if err != nil {
-		return nil, err
-	}
-	change.Value, err = codec.Marshal(in)
-	if err != nil {
-		return nil, err
-	}
-	return codec.Marshal(change)
+	a.paths, err = s.rule.PrepareUpdate(s.Rules, caller, instance, a.value, a.paths)
+	return a, err
 }
 
 // runRestricted is like call for a step with a restricted permit.
@@ -117,6 +114,9 @@ func (s *Concern) runRestricted(call *modelapi.Call, c *Command, p *permit) (aft
 	call.Payload = nil                       // the permit has its own
 	if c.readOnly && p.level < access.Full { // not even the outcome of the command may depend on private fields
 		instance = s.rule.Mask(instance)
+	}
+	if p.update.value != nil {
+		c = s.assigning(*c, p.update)
 	}
 	if after, result, err = s.call(call, c, instance, p.payload); err != nil {
 		return nil, nil, err

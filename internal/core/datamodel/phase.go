@@ -66,7 +66,7 @@ func reindex(s *Concern, call *modelapi.Call, out *modelapi.Effect) error {
 		if x.Name == in.GetIndex() {
 			value, order := IndexPosition(&x, instance)
 			belongs := indextree.RootKey(value) == in.GetValue() && bytes.Equal(order, in.GetOrder())
-			step := s.indexStep(x, key, command(belongs), "", in.GetOrder())
+			step := s.indexStep(call, x.Name, command(belongs), "", in.GetOrder())
 			step.Key = in.GetValue() // it is the key of a root already
 			out.Steps = append(out.Steps, step)
 		}

@@ -71,6 +71,6 @@ func (s *Concern) move(call *modelapi.Call, after proto.Message, out *modelapi.E
 		return err
 	}
 	out.Defers = s.isConstrained()
-	out.Steps, err = s.updateIndexes(call.Indexes, call.Step.GetKey(), before, after)
+	out.Steps, err = s.updateIndexes(call, before, after)
 	return err
 }

@@ -72,7 +72,7 @@ func (s *Concern) repair(call *modelapi.Call, out *modelapi.Effect) error {
 		if err != nil {
 			return err
 		}
-		steps, err := s.updateIndexes(call.Indexes, key, s.positions(nil, old), after)
+		steps, err := s.updateIndexes(call, s.positions(nil, old), after)
 		if err != nil {
 			return err
 		}

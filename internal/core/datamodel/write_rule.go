@@ -45,6 +45,14 @@ func (s *Concern) guards(v *rkcyv1.Visit, step *rkcyv1.Step) bool {
 	return isGuarded(v) && s.rule.Protects() && !step.GetTrusted() && !isAdded
 }
 
+// isOwnedByCaller settles the usual case of the write rule: it reports whether the caller of v may write an instance, which
+// may be nil, simply because it is an owner. If not, the caller may still have that right.
+func (s *Concern) isOwnedByCaller(v *rkcyv1.Visit, instance proto.Message) bool {
+	t := v.GetTxn()
+	// A live query has to note that it depends on its caller; see callerAt.
+	return !txnstate.IsLive(t) && t.GetCaller() != txnctx.AnonymousID && s.rule.OwnershipSuffices(t.GetCallerName(), instance)
+}
+
 // writerAt is like callerAt, but always goes by the given instance. For a create, callerAt would take the tenant from the
 // payload, which ValidateCreate may have changed since.
 func (s *Concern) writerAt(v *rkcyv1.Visit, step *rkcyv1.Step, instance proto.Message) (txn.Caller, *rkcyv1.Step) {
@@ -76,7 +84,7 @@ func (s *Concern) checkBefore(c *Command, call *modelapi.Call) verdict {
 // checkAfter applies the write rule to the instance that a command has produced, which is nil after a delete.
 func (s *Concern) checkAfter(call *modelapi.Call, after proto.Message) verdict {
 	v, step := call.Visit, call.Step
-	if !s.guards(v, step) || !s.rule.IsClaimed(after) {
+	if s.isOwnedByCaller(v, after) || !s.guards(v, step) || !s.rule.IsClaimed(after) {
 		return verdict{}
 	}
 	caller, needs := s.writerAt(v, step, after)
@@ -89,7 +97,7 @@ func (s *Concern) checkAfter(call *modelapi.Call, after proto.Message) verdict {
 
 // checkCurrent refuses a step unless the caller may write an instance as it is. instance is nil if it does not exist.
 func (s *Concern) checkCurrent(v *rkcyv1.Visit, step *rkcyv1.Step, instance proto.Message) verdict {
-	if !s.rule.IsClaimed(instance) {
+	if s.isOwnedByCaller(v, instance) || !s.rule.IsClaimed(instance) {
 		return verdict{}
 	}
 	caller, needs := s.writerAt(v, step, instance)

@@ -89,14 +89,13 @@ func (s *Concern) checkScheduled(call *modelapi.Call) (added *rkcyv1.Step, _ ver
 	case command.GetCommand() == txn.CommandCreate, command.GetCommand() == txn.CommandEnsure: // they change no existing instance
 		return nil, verdict{}
 	}
-	check := &rkcyv1.Step{
-		Concern: command.GetConcern(), Key: command.GetKey(), Command: txnstate.CommandAuthorize,
-		Access: rkcyv1.Access_ACCESS_READ, Payload: []byte(command.GetCommand()),
-		Owner: txnstate.OwnerOf(s.Definition.Name, call.Step.GetKey()),
-	}
+	check := call.Scratch.Step()
+	check.Concern, check.Key, check.Command = command.GetConcern(), command.GetKey(), txnstate.CommandAuthorize
+	check.Access, check.Payload = rkcyv1.Access_ACCESS_READ, call.Scratch.Heap().Bytes([]byte(command.GetCommand()))
 	if txnstate.SameInstance(command, call.Step) {
 		return nil, s.authorize(call, check, call.Instance.Current)
 	}
+	check.Owner = txnstate.OwnerOf(s.Definition.Name, call.Step.GetKey())
 	return check, verdict{}
 }
 
