@@ -38,11 +38,11 @@ func Edit[M proto.Message](tx txn.Tx, read txn.TypedStep[M], keyOf func(M) strin
 			return failed[M](tx, err)
 		}
 	}
-	changes, paths := difference(before.ProtoReflect(), after.ProtoReflect())
+	changes, paths := difference(before, after)
 	if len(paths) == 0 {
 		return locked
 	}
-	payload := UpdatePayload(changes.Interface(), paths...)
+	payload := UpdatePayload(changes, paths...)
 	return txn.Call(tx, NewStep(read.Concern, read.Key, txn.CommandUpdate, rkcyv1.Access_ACCESS_WRITE, payload, read.NewResult))
 }
 
@@ -66,22 +66,23 @@ func checkUnchanged[M proto.Message](tx txn.Tx, read txn.TypedStep[M], before M)
 
 // difference returns the paths of the fields in which two messages differ, and a message with only those fields of after. A
 // large instance with a small change thus makes a small call.
-func difference(before, after protoreflect.Message) (changes protoreflect.Message, paths []string) {
-	changes = after.New()
-	fields := after.Descriptor().Fields()
-	for i := range fields.Len() {
-		fd := fields.Get(i)
-		wasSet, isSet := before.Has(fd), after.Has(fd)
+func difference(before, after proto.Message) (changes proto.Message, paths []string) {
+	changes = after.ProtoReflect().New().Interface()
+	fields := codec.Accessors(after)
+	for i := range fields {
+		field, fd := &fields[i], fields[i].Field
+		was, wasSet := field.Get(before)
+		is, isSet := field.Get(after)
 		switch {
-		case wasSet == isSet && (!isSet || after.Get(fd).Equal(before.Get(fd))):
+		case wasSet == isSet && (!isSet || is.Equal(was)):
 		case wasSet && isSet && hasFieldsOfItsOwn(fd): // the caller may not be allowed to write all of them
-			inner, innerPaths := difference(before.Get(fd).Message(), after.Get(fd).Message())
-			changes.Set(fd, protoreflect.ValueOfMessage(inner))
+			inner, innerPaths := difference(was.Message().Interface(), is.Message().Interface())
+			changes.ProtoReflect().Set(fd, protoreflect.ValueOfMessage(inner.ProtoReflect()))
 			for _, path := range innerPaths {
 				paths = append(paths, string(fd.Name())+"."+path)
 			}
 		case isSet:
-			changes.Set(fd, after.Get(fd))
+			field.Copy(changes, after)
 			paths = append(paths, string(fd.Name()))
 		default:
 			paths = append(paths, string(fd.Name()))

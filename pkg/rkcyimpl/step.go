@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -121,23 +122,36 @@ func UpdatePayload(in proto.Message, paths ...string) proto.Message {
 	if slices.Contains(paths, txn.AllFields) {
 		paths = nil
 	}
-	value, err := codec.Marshal(txnlimit.ForPayload(in))
+	value, err := encodeValue(in)
 	if err != nil {
 		return unserializable{err}
 	}
-	mt := in.ProtoReflect().Type()
-	return update{&rkcyv1.UpdatePayload{Value: codec.Canonical(mt, value), Paths: paths}, codec.Schema(mt.Descriptor())}
+	return &update{rkcyv1.UpdatePayload{Value: value, Paths: paths}, codec.Schema(in.ProtoReflect().Descriptor())}
+}
+
+// encodeValue returns the canonical encoding of the value of an update.
+func encodeValue(in proto.Message) ([]byte, error) {
+	if generated, ok := in.(wire.Message); ok {
+		if value, plain := wire.AppendPlain(nil, generated); plain { // it has neither unknown fields nor an Any
+			return value, nil
+		}
+	}
+	value, err := codec.Marshal(txnlimit.ForPayload(in))
+	if err != nil {
+		return nil, err
+	}
+	return codec.Canonical(in.ProtoReflect().Type(), value), nil
 }
 
 // update is an UpdatePayload with the schema of its value. The schema is not part of the encoding, because a replay or a
 // retry in another release must produce the same bytes.
 type update struct {
-	*rkcyv1.UpdatePayload
+	rkcyv1.UpdatePayload
 	schema uint32
 }
 
 // Schema returns the value for Transaction.schema.
-func (u update) Schema() uint32 { return u.schema }
+func (u *update) Schema() uint32 { return u.schema }
 
 // unserializable stands in for an invalid payload. It carries the error to the point where the step is
 // called, so that step constructors need not return one.
