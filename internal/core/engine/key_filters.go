@@ -38,13 +38,18 @@ func newKeyFilters(env *environment) *keyFilters {
 // cacheAbsence caches that the instance of a call does not exist, if the filter proves that, and reports whether it has
 // done so.
 func (p *partition) cacheAbsence(s *rkcyv1.Step) bool {
-	key := s.GetKey()
-	// These commands are for rows that the platform has not written, so they must find one that the table version has yet to reveal.
-	if s.GetCommand() == txnstate.CommandRepair || s.GetCommand() == txnstate.CommandReindex || !p.instances.IsAbsent(key) {
+	if !p.isAbsent(s) {
 		return false
 	}
-	p.instances.Load(key, p.loads.deleted.Absent(key))
+	p.instances.Load(s.GetKey(), p.loads.deleted.Absent(s.GetKey()))
 	return true
+}
+
+// isAbsent reports whether the filter proves that the instance of a call, which is not cached, does not exist.
+func (p *partition) isAbsent(s *rkcyv1.Step) bool {
+	// These commands are for rows that the platform has not written, so they must find one that the table version has yet to reveal.
+	isRepair := s.GetCommand() == txnstate.CommandRepair || s.GetCommand() == txnstate.CommandReindex
+	return !isRepair && p.instances.IsAbsent(s.GetKey())
 }
 
 // update discards the filters of the Concerns whose table versions have changed.

@@ -138,7 +138,7 @@ func (p *partition) stateEmitter(to *[]logrecord.Record, batch uint64) statelog.
 			Sequence: logrecord.SequenceNumber(p.epoch, batch),
 		}
 		if state != nil { // otherwise the empty value is a tombstone
-			r.Value = marshal(state)
+			r.Value = serialized(statelog.Encode(state))
 		}
 		*to = append(*to, r)
 	}

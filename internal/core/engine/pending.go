@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"strings"
+
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
@@ -67,6 +69,8 @@ func (o *output) endPending(p *partition, id []byte) { o.emitPending(p, &rkcyv1.
 // writeCalls applies a committed change to the scheduled calls of its instance. Their Pending records are changes of
 // the transaction that has committed, so they have its id and its cut number.
 func (o *output) writeCalls(p *partition, change *rkcyv1.Change, cutNumber uint64) {
+	// The timers keep the key and the names, which in a direct run share their memory with other strings.
+	key := strings.Clone(change.GetKey())
 	for _, c := range change.GetCalls() {
 		var call *rkcyv1.Transaction
 		if len(c.GetTxn()) > 0 { // otherwise the change cancels the call with that name
@@ -76,7 +80,7 @@ func (o *output) writeCalls(p *partition, change *rkcyv1.Change, cutNumber uint6
 			}
 		}
 		o.replaceCall(p, call, &rkcyv1.Change{
-			Pending:   &rkcyv1.Pending{Key: change.GetKey(), Name: c.GetName()},
+			Pending:   &rkcyv1.Pending{Key: key, Name: strings.Clone(c.GetName())},
 			CutNumber: cutNumber, TxnId: change.GetTxnId(), Attempt: change.GetAttempt(),
 		})
 	}
@@ -120,7 +124,7 @@ func (o *output) emitInternal(p *partition, change *rkcyv1.Change) {
 	p.changes++
 	// No database can apply the record until all workers have closed its cut number, so the next report asks for that.
 	p.touched, o.reports.wanted = true, o.cutNumber+1
-	value := serialized(codec.Append(nil, change))
+	value := o.effects.keep(serialized(codec.Append(o.effects.spare(), change)))
 	r := o.emit(&o.effects.Changes, p.concern.Topics.Storage, p.tp.Partition, internalKey(), value)
 	r.Sequence = p.changes
 }

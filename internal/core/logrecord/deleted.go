@@ -27,5 +27,13 @@ func (d DeletedVersions) Add(c *rkcyv1.Change) {
 
 // Absent returns the state of an instance that does not exist.
 func (d DeletedVersions) Absent(key string) *rkcyv1.Instance {
-	return &rkcyv1.Instance{DeletedVersion: d[GroupOf(key)]}
+	return &rkcyv1.Instance{DeletedVersion: d.VersionOf(key)}
+}
+
+// VersionOf returns the DeletedVersion of the result of Absent.
+func (d DeletedVersions) VersionOf(key string) uint64 {
+	if len(d) == 0 {
+		return 0
+	}
+	return d[GroupOf(key)]
 }

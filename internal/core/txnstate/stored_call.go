@@ -114,10 +114,27 @@ func SubmitterOf(t *rkcyv1.Transaction) string {
 // QuotaOf identifies the quota of UserCallBytes toward which the scheduled call t counts. It is empty if there is none.
 // The retries of an end user's deliveries have their own. A dead destination, which somebody else may have chosen,
 // would otherwise make every transaction of that user fail that schedules a call.
-func QuotaOf(t *rkcyv1.Transaction) string {
-	user := SubmitterOf(t)
+func QuotaOf(t *rkcyv1.Transaction) string { return quotaOf(t, SubmitterOf(t)) }
+
+func quotaOf(t *rkcyv1.Transaction, user string) string {
 	if user != "" && DeliveryOf(t).GetRetry() != nil {
 		return user + "retries"
 	}
 	return user
+}
+
+// Quotas computes QuotaOf. It remembers the last user's hash, which a transaction needs twice for each call that it
+// schedules. The zero value is ready.
+type Quotas struct {
+	caller  txn.Caller
+	address string
+	user    string
+}
+
+// Of returns QuotaOf(t).
+func (q *Quotas) Of(t *rkcyv1.Transaction) string {
+	if c := CallerOf(t); c != q.caller || t.GetCaller() != q.address {
+		q.caller, q.address, q.user = c, t.GetCaller(), SubmitterOf(t)
+	}
+	return quotaOf(t, q.user)
 }

@@ -115,6 +115,14 @@ func (l *Log) Pack(key string) {
 	l.live[key].ProtoReflect().SetUnknown(raw)
 }
 
+// Encode returns the encoding of a record that an Emit has received. It must not be modified.
+func Encode(r *rkcyv1.StateRecord) ([]byte, error) {
+	if r.GetKind() == nil { // it is packed
+		return r.ProtoReflect().GetUnknown(), nil
+	}
+	return codec.Marshal(r)
+}
+
 // Len returns the number of live records.
 func (l *Log) Len() int { return len(l.live) }
 

@@ -63,7 +63,7 @@ func (q *Queue) CallBytes() int64 { return q.holders.usage.bytes }
 // set of quotas that have that much in the database. There is always room for a call that is no larger than one that it is
 // known to replace, so a recurring call can continue.
 func (q *Queue) CheckQuota(t *rkcyv1.Transaction, overQuota map[string]bool) *txn.Error {
-	user, growth := txnstate.QuotaOf(t), txnstate.CallBytes(t)
+	user, growth := q.quotas.Of(t), txnstate.CallBytes(t)
 	// A call that replaces another user's frees none of this user's quota.
 	if old := q.Holder(t.GetScheduled().GetKey(), t.GetScheduled().GetName()); old != nil && old.user == user {
 		growth -= old.bytes
@@ -89,7 +89,7 @@ func (q *Queue) addHolder(t *Timer) {
 		invariant.Fail(q.partition, "the scheduled calls %s and %s of instance %q have the same name", other.ID(), h.id, t.Key)
 	}
 	t.holder, t.bytes = h, txnstate.CallBytes(call)
-	t.user = txnstate.QuotaOf(call)
+	t.user = q.quotas.Of(call)
 	q.holders.byName[t.callName()] = t
 	q.holders.usage.add(t.user, t.bytes)
 	if t.Started() { // by an earlier owner

@@ -109,6 +109,7 @@ func (t *Timer) stateKey() string {
 
 // Queue holds the timers of one partition.
 type Queue struct {
+	quotas    txnstate.Quotas
 	partition logrecord.TopicPartition
 	log       *statelog.Log
 	// all maps state keys to timers, except for holders.
