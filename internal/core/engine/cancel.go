@@ -120,7 +120,7 @@ func (o *output) expireCancels(p *partition) {
 	if p.hasBacklog() { // the backlog may contain the cancelled transactions
 		beforeMs = math.MinInt64
 	}
-	for more := true; more && !o.isFull(); {
+	for more := len(p.cancels.order) > 0; more && !o.isFull(); {
 		more = p.cancels.dropOldest(beforeMs)
 	}
 }

@@ -90,6 +90,7 @@ func (e *Engine) Step(in Input) (declined []*Submission) {
 		e.out.reports.log = cmp.Or(in.CutLog, e.out.reports.log) // the permission to report lasts until the batch ends
 		queued := len(d.queue)
 		d.enqueue(in.Records, in.Submissions)
+		added := len(d.queue) - queued
 		e.prefetch(d.queue[queued:])
 		// Work that is left from earlier batches goes first, or the new input would overtake it.
 		e.begin(now, in.Config)
@@ -97,6 +98,10 @@ func (e *Engine) Step(in Input) (declined []*Submission) {
 			e.executor.finishCall(r)
 		}
 		d.processQueue()
+		// The messages that were processed have requested their own lookups.
+		for _, m := range d.queue[max(len(d.queue)-added, 0):] {
+			e.loader.prefetchKey(m)
+		}
 	})
 	return d.takeDeclined()
 }
