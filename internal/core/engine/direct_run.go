@@ -26,7 +26,7 @@ type directRun struct {
 func (d *directRun) begin(p *partition) {
 	r, v := &d.run, &d.visit
 	r.scratch.Reset()
-	r.rows.reset()
+	r.reset()
 	r.progress = progress{callBytes: txnstate.CallsSize(v)}
 	r.p, r.unit, r.maxCallBytes = p, v.Txn.Call, r.x.env.cfg.limits.record
 	r.asksAgain = v.Txn.ReplyTo.GetAsksAgain()
