@@ -16,6 +16,8 @@ import (
 type Hooks struct {
 	// Configure changes the configuration of each engine.
 	Configure func(*engine.Config)
+	// Started is called with each engine before its first request.
+	Started func(*engine.Engine)
 	// Committed is called with each batch of the whole run. The batch's memory is reused afterwards.
 	Committed func(*engine.Batch)
 	// Begin and End are called around the measured part, which has only the work of the workers.
@@ -29,6 +31,11 @@ func Run(w *Workload, hooks Hooks) (transactions int, _ error) {
 	c, err := newCluster(w, routes, hooks.Configure)
 	if err != nil {
 		return 0, err
+	}
+	if hooks.Started != nil {
+		for _, worker := range c.workers {
+			hooks.Started(worker.engine)
+		}
 	}
 	r := &run{workload: w, hooks: hooks, edge: newEdge(routes, w.Tunnel), cluster: c}
 	for _, request := range w.Setup {
