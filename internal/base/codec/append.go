@@ -2,7 +2,8 @@ package codec
 
 import (
 	"encoding/binary"
-	"math/bits"
+
+	"google.golang.org/protobuf/encoding/protowire"
 )
 
 // These functions are Writer for the records of every transaction. The compiler inlines them, so they cost a third as
@@ -57,7 +58,7 @@ func EndWideField(b []byte, start int) []byte {
 // resizeLength fills in the length of a nested message, for which another number of bytes has been reserved.
 func resizeLength(b []byte, start, reserved int) []byte {
 	size := len(b) - start
-	to := start - reserved + VarintSize(uint64(size))
+	to := start - reserved + protowire.SizeVarint(uint64(size))
 	if to > start {
 		b = append(b, make([]byte, to-start)...)
 	}
@@ -66,16 +67,10 @@ func resizeLength(b []byte, start, reserved int) []byte {
 	return b[:to+size]
 }
 
-// VarintSize returns the length of the encoding of n.
-func VarintSize(n uint64) int { return (9*bits.Len64(n) + 64) / 64 }
-
-// NumberSize returns the number of bytes that AppendNumber appends.
-func NumberSize(n uint64) int {
+// TextSize returns the number of bytes that AppendText appends for a value of length n.
+func TextSize(n int) int {
 	if n == 0 {
 		return 0
 	}
-	return 1 + VarintSize(n)
+	return 1 + protowire.SizeBytes(n)
 }
-
-// TextSize returns the number of bytes that AppendText appends for a value of length n.
-func TextSize(n int) int { return NumberSize(uint64(n)) + n }

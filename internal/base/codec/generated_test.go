@@ -94,8 +94,13 @@ func compareValue(t *testing.T, h *wire.Heap, m wire.Message) (plain bool) {
 	if string(got) != "before"+string(want) || h != nil && h.Size < len(want) {
 		t.Fatalf("%x: encoded as %x, with the heap %+v", want, got, h)
 	}
+	decoded := m.NewWire(h, want, true)
+	unchecked := m.CopyWire(h, false) // a direct run passes it on in place of the decoded message
+	if !sameNils(reflect.ValueOf(unchecked), reflect.ValueOf(decoded)) {
+		t.Fatalf("%x: a value is nil in only one of the copy %v and the decoded message", want, unchecked)
+	}
 	for _, c := range []proto.Message{
-		copied, copied.(wire.Message).CopyWire(h, false), m.NewWire(h, want, true), m.NewWire(h, want, false),
+		copied, copied.(wire.Message).CopyWire(h, false), unchecked, decoded, m.NewWire(h, want, false),
 	} {
 		if c == nil || !bytes.Equal(deterministic(t, c), want) {
 			t.Fatalf("%x: copied or decoded to %v", want, c)
@@ -106,6 +111,31 @@ func compareValue(t *testing.T, h *wire.Heap, m wire.Message) (plain bool) {
 		t.Fatalf("%x: a copy shares memory with the message", want)
 	}
 	return true
+}
+
+// sameNils reports whether two messages with the same encoding also agree in which of their values are nil.
+func sameNils(a, b reflect.Value) bool {
+	same := true
+	switch a.Kind() {
+	case reflect.Pointer, reflect.Interface:
+		return a.IsNil() == b.IsNil() && (a.IsNil() || sameNils(a.Elem(), b.Elem()))
+	case reflect.Struct:
+		for i := range a.NumField() {
+			same = same && (!a.Type().Field(i).IsExported() || sameNils(a.Field(i), b.Field(i)))
+		}
+	case reflect.Slice:
+		same = a.IsNil() == b.IsNil() && a.Len() == b.Len()
+		for i := range a.Len() {
+			same = same && sameNils(a.Index(i), b.Index(i))
+		}
+	case reflect.Map:
+		same = a.IsNil() == b.IsNil()
+		for key, value := range a.Seq2() {
+			same = same && sameNils(value, b.MapIndex(key))
+		}
+	default:
+	}
+	return same
 }
 
 // scribble overwrites all memory that an application can change through v, including the spare capacity of lists.

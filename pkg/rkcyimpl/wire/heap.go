@@ -17,6 +17,8 @@ type Heap struct {
 	slabs []slab // by Type
 	// text holds bytes. numbers and strings hold the values of optional fields.
 	text, numbers, strings slab
+	// accounted is the sum of the arguments of Account since the last call of Forget.
+	accounted int
 }
 
 // slab is the unused part of a chunk. It is handed out from the end, so no pointer ever points past the chunk.
@@ -47,6 +49,19 @@ func (h *Heap) hasChunks() bool { return h != nil && h != separate }
 func (h *Heap) Forget() {
 	clear(h.slabs)
 	h.text, h.numbers, h.strings = slab{}, slab{}, slab{}
+	h.accounted = 0
+}
+
+// maxAccounted bounds what a Heap keeps in memory through its current chunks, in encoded bytes.
+const maxAccounted = 256 << 10
+
+// Account reports that the latest values stand for n encoded bytes. A chunk that is not used up keeps its earlier values
+// in memory, however large they have become, so the Heap forgets its chunks from time to time.
+func (h *Heap) Account(n int) {
+	h.accounted += n
+	if h.accounted > maxAccounted {
+		h.Forget()
+	}
 }
 
 // Type identifies the chunks of a Go type. It must always be used with the same one.

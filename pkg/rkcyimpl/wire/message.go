@@ -32,7 +32,7 @@ type Message interface {
 	// nil, it does not even share strings.
 	//
 	// If check is set, it adds an upper bound of the encoding's length to h.Size, and returns nil unless the message is
-	// plain. Otherwise the message must have come from NewWire or CopyWire.
+	// plain. Otherwise the message must have come from NewWire or CopyWire, or be known to be plain.
 	CopyWire(h *Heap, check bool) proto.Message
 
 	// EqualWire is like proto.Equal, except that it compares floats as Go does, and unknown fields as bytes. It may also
