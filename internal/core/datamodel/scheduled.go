@@ -4,6 +4,9 @@ import (
 	"cmp"
 	"slices"
 	"strconv"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
@@ -109,15 +112,19 @@ func claim(call *modelapi.Call, out *modelapi.Effect) error {
 	return nil
 }
 
+var scheduleType = codec.TypeOf(func() proto.Message { return &rkcyv1.SchedulePayload{} })
+
 // decodeSchedule returns the payload of a call that sets or cancels a timer. The write rule and the command share it.
 func decodeSchedule(call *modelapi.Call) (*rkcyv1.SchedulePayload, error) {
 	if call.Timer != nil {
 		return call.Timer, nil
 	}
-	in, command := &rkcyv1.SchedulePayload{}, call.Step.GetCommand()
-	if err := decodePayload(call.Step.GetPayload(), "payload", command, in); err != nil {
+	command := call.Step.GetCommand()
+	in, err := decodeAs[*rkcyv1.SchedulePayload](&scheduleType, call.Scratch.Heap(), call.Step.GetPayload(), "payload", command)
+	if err != nil {
 		return nil, err
 	}
+	in.Name = strings.Clone(in.GetName()) // the timers keep it, so it must not pin a chunk
 	if err := txnlimit.CheckKey(in.GetName()); err != nil && (in.GetName() != "" || command == txn.CommandCancel) {
 		return nil, txn.Errorf(errcode.InvalidArgument, "the name of a scheduled call must be a valid key: %w", err)
 	}
