@@ -146,6 +146,12 @@ type unrulyCharacter struct {
 	app *mixApplication
 }
 
+// ValidateUpdate keeps the instance that is about to be stored, and changes it later.
+func (h unrulyCharacter) ValidateUpdate(ctx concern.Context, before, after *rpgv1.Character) error {
+	h.app.kept.spoil(after)
+	return h.Character.ValidateUpdate(ctx, before, after)
+}
+
 func (h unrulyCharacter) Fund(ctx concern.Context, c *rpgv1.Character, in *rpgv1.Funds) (*rpgv1.Character, error) {
 	pot, kept := h.app.pot, &h.app.kept
 	pot.Faction_2 = int64(ctx.TxnID()[15]) // no instance that was given the pot may follow that
@@ -153,6 +159,7 @@ func (h unrulyCharacter) Fund(ctx concern.Context, c *rpgv1.Character, in *rpgv1
 	c.Currency.Gold += in.GetCurrency().GetGold()
 	c.Fullname = fmt.Sprint(ctx.Key(), ctx.Caller().Name, ctx.EffectiveTime().UnixMilli()%1000, c.Items == nil, in.Items == nil)
 	switch misdeed(in.GetCurrency().GetFaction_1()) {
+	case behaves:
 	case sharesGlobal:
 		pot.Gold, pot.Faction_0 = 1<<30, 1<<30
 		c.Currency = pot
