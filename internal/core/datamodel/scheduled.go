@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"slices"
 	"strconv"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -31,7 +30,7 @@ func schedule(call *modelapi.Call, out *modelapi.Effect) error {
 		return txn.Errorf(errcode.InvalidArgument, "the scheduled call is invalid: %w", err)
 	}
 	t := newScheduled(call, in)
-	raw, err := codec.Marshal(t)
+	raw, _, err := call.Scratch.Encode(t)
 	if err != nil {
 		return err
 	}
@@ -124,7 +123,6 @@ func decodeSchedule(call *modelapi.Call) (*rkcyv1.SchedulePayload, error) {
 	if err != nil {
 		return nil, err
 	}
-	in.Name = strings.Clone(in.GetName()) // the timers keep it, so it must not pin a chunk
 	if err := txnlimit.CheckKey(in.GetName()); err != nil && (in.GetName() != "" || command == txn.CommandCancel) {
 		return nil, txn.Errorf(errcode.InvalidArgument, "the name of a scheduled call must be a valid key: %w", err)
 	}

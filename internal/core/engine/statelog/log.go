@@ -104,15 +104,26 @@ func (l *Log) Get(key string) *rkcyv1.StateRecord {
 // The bytes are stored as the unknown fields of an empty record, so that it has the same encoding as the original.
 // Pack does nothing if the record is missing or packed.
 func (l *Log) Pack(key string) {
-	if l.live[key].GetKind() == nil {
-		return
+	if r := l.live[key]; r.GetKind() != nil {
+		l.live[key], _ = l.pack(key, r)
 	}
-	raw, err := codec.Marshal(l.live[key])
+}
+
+// pack returns the packed form of a record, and the size of its encoding.
+func (l *Log) pack(key string, r *rkcyv1.StateRecord) (packed *rkcyv1.StateRecord, size int) {
+	raw, err := codec.Marshal(r)
 	if err != nil {
 		invariant.Fail(l.partition, "state record %q cannot be serialized: %v", key, err)
 	}
-	l.live[key] = &rkcyv1.StateRecord{}
-	l.live[key].ProtoReflect().SetUnknown(raw)
+	packed = &rkcyv1.StateRecord{}
+	packed.ProtoReflect().SetUnknown(raw)
+	return packed, len(raw)
+}
+
+// SetPacked is Set followed by Pack, for a record that is not nil.
+func (l *Log) SetPacked(key string, r *rkcyv1.StateRecord) {
+	packed, size := l.pack(key, r)
+	l.set(key, packed, size)
 }
 
 // Encode returns the encoding of a record that an Emit has received. It must not be modified.
@@ -130,9 +141,10 @@ func (l *Log) Len() int { return len(l.live) }
 func (l *Log) Keys() []string { return slices.Sorted(maps.Keys(l.live)) }
 
 // Set sets a record, or deletes it if r is nil.
-func (l *Log) Set(key string, r *rkcyv1.StateRecord) {
+func (l *Log) Set(key string, r *rkcyv1.StateRecord) { l.set(key, r, codec.Size(r)) }
+
+func (l *Log) set(key string, r *rkcyv1.StateRecord, size int) {
 	if l.batchBytes != nil {
-		size := codec.Size(r)
 		if l.journal.isPending[key] { // r replaces the key's pending record, so count only the growth
 			*l.batchBytes += max(size-codec.Size(l.live[key]), 0)
 		} else {

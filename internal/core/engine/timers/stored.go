@@ -146,6 +146,10 @@ func (q *Queue) MarkUnflushed(key, name string, number uint64) {
 // settle packs a new holder, and counts it as unflushed or as evictable.
 func (q *Queue) settle(t *Timer) {
 	q.pack(t)
+	q.settlePacked(t)
+}
+
+func (q *Queue) settlePacked(t *Timer) {
 	if _, unflushed := q.stored.unflushed[t.callName()]; unflushed {
 		q.stored.unflushedBytes += t.bytes
 	} else {
@@ -240,8 +244,10 @@ func (q *Queue) Supersedes(row txnstate.StoredCall) bool {
 
 // Load adds a holder whose name has none, such as that of a row which the queue does not supersede.
 func (q *Queue) Load(t *Timer) {
-	q.Add(t)
-	q.settle(t)
+	q.insert(t)
+	q.log.SetPacked(t.stateKey(), t.stateRecord())
+	t.Visit = nil
+	q.settlePacked(t)
 }
 
 // AdvanceCursor records that all stored calls before an order have been passed to Load.

@@ -246,6 +246,9 @@ func SizeOf(v *rkcyv1.Visit) int64 {
 // Wake makes the timers that await a change of an instance due at once. This is not persisted, so the partition's
 // next owner must wake them too.
 func (q *Queue) Wake(key string) {
+	if len(q.awaiting) == 0 { // every change gets here, and even an empty map takes a call
+		return
+	}
 	for _, t := range q.awaiting[key] {
 		q.Schedule(t, 1) // 1 rather than 0, which would be restored as a lock waiter if the timer were saved
 	}
@@ -254,9 +257,13 @@ func (q *Queue) Wake(key string) {
 // Save writes the current state of a timer to the state log.
 func (q *Queue) Save(t *Timer) {
 	q.assertQueued(t)
-	q.log.Set(t.stateKey(), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{
+	q.log.Set(t.stateKey(), t.stateRecord())
+}
+
+func (t *Timer) stateRecord() *rkcyv1.StateRecord {
+	return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{
 		Sequence: t.Sequence, Visit: t.Visit, Key: t.Key, DueMs: t.DueMs, Stuck: t.Stuck, Call: t.Call,
-	}}})
+	}}}
 }
 
 // Remove removes a timer from the queue and the state log. For a holder, call Replace or Evict instead.
