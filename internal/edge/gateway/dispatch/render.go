@@ -84,11 +84,7 @@ func (c *Invoker) render(r *RequestCtx, resolve access.Resolver, result *txn.Res
 	value, version := result.Value, result.Version
 	shared, err := txnsubmit.Memoize(memo, key, func() (*sharedResult, error) {
 		out := r.Target.Output.New().Interface()
-		decode := codec.UnmarshalUntrusted
-		if key.masked {
-			decode = codec.UnmarshalKnown
-		}
-		if err := decode(value, out); err != nil { // an older program may have stored it
+		if err := codec.UnmarshalTransient(value, out, key.masked); err != nil { // an older program may have stored it
 			return nil, txn.Errorf(errcode.Internal, "the result is not a %s: %w", r.Target.Output.Descriptor().FullName(), err)
 		}
 		return &sharedResult{message: out}, nil
