@@ -57,7 +57,7 @@ func observe(r *stepRecorder, outer engine.Execution, within ...engine.Execution
 	for _, inner := range within {
 		observe(r, inner)
 	}
-	r.Finished(outer)
+	r.Finished(&outer)
 }
 
 // Steps that are not sampled cause no allocations, with or without a tracer.
@@ -126,13 +126,13 @@ func TestSpansOfSuspendedFunction(t *testing.T) {
 	command.Visit.Txn.Call = &rkcyv1.Step{Function: txnfunc.ListName}
 	command.Visit.Txn.Headers = map[string]string{txnctx.HeaderTraceparent: "00-01000000000000000000000000000000-0200000000000000-01"}
 	r.Started(nil)
-	r.Finished(command)
+	r.Finished(&command)
 	r.Started(nil)
 	r.Started(nil)
-	r.Finished(command)
-	r.Finished(engine.Execution{Visit: command.Visit, Step: command.Visit.GetTxn().GetCall(), Suspended: true})
+	r.Finished(&command)
+	r.Finished(&engine.Execution{Visit: command.Visit, Step: command.Visit.GetTxn().GetCall(), Suspended: true})
 	r.Started(nil)
-	r.Finished(engine.Execution{Visit: command.Visit, Step: &rkcyv1.Step{Function: "unknown"}})
+	r.Finished(&engine.Execution{Visit: command.Visit, Step: &rkcyv1.Step{Function: "unknown"}})
 	r.finish(r.take(), time.Now(), time.Now(), nil)
 	got, request := spans.GetSpans(), trace.SpanID{2}
 	if len(got) != 4 || got[1].Name != txnfunc.ListName || !slices.Contains(got[1].Attributes, attribute.Bool("rkcy.suspended", true)) {

@@ -43,7 +43,7 @@ type tracedStep struct {
 	err            *txn.Error
 }
 
-func traceStep(s engine.Execution) *tracedStep {
+func traceStep(s *engine.Execution) *tracedStep {
 	h := s.Visit.GetTxn().GetHeaders()
 	t := &tracedStep{
 		parent: txnctx.Trace(h[txnctx.HeaderTraceparent], h[txnctx.HeaderTracestate]), id: txn.ID(s.Visit.GetTxn().GetId()),

@@ -79,6 +79,9 @@ func (d *directRun) Call(s *rkcyv1.Step, payload proto.Message) error {
 // Result implements txnfunc.DirectHost. It finds the results that are the current value of a recently opened instance.
 func (d *directRun) Result(s *rkcyv1.Step) proto.Message {
 	const searched = 4
+	if d.hotRows == 0 { // other instances are seldom decoded between their calls
+		return nil
+	}
 	value := s.Result.Value
 	for _, e := range d.opened[max(len(d.opened)-searched, 0):] {
 		if e.Decoded != nil && e.AllKnown && isSameMemory(value, e.Current.Value) {

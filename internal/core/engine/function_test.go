@@ -405,7 +405,7 @@ type panickingObserver struct{}
 
 func (panickingObserver) Started(*rkcyv1.Visit) bool { return true }
 
-func (panickingObserver) Finished(e Execution) {
+func (panickingObserver) Finished(e *Execution) {
 	if e.Command != nil {
 		panic("on purpose")
 	}

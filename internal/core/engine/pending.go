@@ -3,6 +3,8 @@ package engine
 import (
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
@@ -69,22 +71,28 @@ func (o *output) endPending(p *partition, id []byte) { o.emitPending(p, &rkcyv1.
 // writeCalls applies a committed change to the scheduled calls of its instance. Their Pending records are changes of
 // the transaction that has committed, so they have its id and its cut number.
 func (o *output) writeCalls(p *partition, change *rkcyv1.Change, cutNumber uint64) {
-	// The timers keep the key and the names, which in a direct run share their memory with other strings.
+	// A call is packed at once, and the timers keep only its key and its name. Those must not share their memory.
 	key := strings.Clone(change.GetKey())
 	for _, c := range change.GetCalls() {
+		name := strings.Clone(c.GetName())
 		var call *rkcyv1.Transaction
 		if len(c.GetTxn()) > 0 { // otherwise the change cancels the call with that name
-			call = &rkcyv1.Transaction{}
-			if err := codec.Unmarshal(c.GetTxn(), call); err != nil {
-				invariant.Fail(p.tp, "the scheduled call %q of instance %q cannot be decoded: %v", c.GetName(), change.GetKey(), err)
+			decoded, _, err := transactionType.DecodeStored(&o.heap, c.GetTxn())
+			if err != nil {
+				invariant.Fail(p.tp, "the scheduled call %q of instance %q cannot be decoded: %v", name, key, err)
 			}
+			o.heap.Account(len(c.GetTxn()))
+			call = decoded.(*rkcyv1.Transaction)
+			call.Scheduled.Key, call.Scheduled.Name = key, name
 		}
 		o.replaceCall(p, call, &rkcyv1.Change{
-			Pending:   &rkcyv1.Pending{Key: key, Name: strings.Clone(c.GetName())},
+			Pending:   &rkcyv1.Pending{Key: key, Name: name},
 			CutNumber: cutNumber, TxnId: change.GetTxnId(), Attempt: change.GetAttempt(),
 		})
 	}
 }
+
+var transactionType = codec.TypeOf(func() proto.Message { return &rkcyv1.Transaction{} })
 
 // dropCall ends the call of a holder without a transaction.
 func (o *output) dropCall(p *partition, t *timers.Timer) {

@@ -179,7 +179,7 @@ func (p *simPrograms) install(e *Engine) {
 
 func (*executionLog) Started(*rkcyv1.Visit) bool { return true }
 
-func (l *executionLog) Finished(e Execution) {
+func (l *executionLog) Finished(e *Execution) {
 	v := e.Visit
 	x := &execution{
 		unitID:  unitID{txn.ID(v.GetTxn().GetId()), int(v.GetSaga().GetPosition()), txnstate.Undoing(v)},

@@ -37,7 +37,7 @@ func (c *traceCluster) Started(*rkcyv1.Visit) bool {
 }
 
 // Finished implements engine.Observer.
-func (c *traceCluster) Finished(e engine.Execution) {
+func (c *traceCluster) Finished(e *engine.Execution) {
 	switch name := e.Step.GetFunction(); {
 	case !c.calls:
 	case e.Command != nil:

@@ -31,7 +31,7 @@ func (o *observer) Started(*rkcyv1.Visit) (timed bool) {
 	return true
 }
 
-func (o *observer) Finished(engine.Execution) {
+func (o *observer) Finished(*engine.Execution) {
 	last, ended := len(o.running)-1, time.Now()
 	o.durations = append(o.durations, ended.Sub(o.running[last]))
 	o.running = o.running[:last]
