@@ -56,7 +56,7 @@ func TestPathsWriteSameRecordsForRandomMixes(t *testing.T) {
 			seeds = append(seeds, 16+seed)
 		}
 	}
-	totals := map[string]*kindTally{}
+	totals, passed := map[string]*kindTally{}, 0
 	for _, seed := range seeds {
 		o := mixOptions{seed: seed, traceCalls: seed&1 != 0, history: seed&2 != 0, keys: seed&4 != 0, tunnel: seed&8 != 0}
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -68,9 +68,10 @@ func TestPathsWriteSameRecordsForRandomMixes(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, 0))
 			either := func(cfg *engine.Config) { cfg.AvoidDirect = func() bool { return random.IntN(3) == 0 } }
 			direct.requireSame(runMix(t, o, either, nil))
+			passed++
 		})
 	}
-	if t.Failed() {
+	if passed < len(seeds) { // one has failed, or the flag -run has selected too few for the following
 		return
 	}
 	// Equal records would prove nothing if a kind took the general path on both sides, or never got to do its work.
