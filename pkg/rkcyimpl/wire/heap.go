@@ -53,7 +53,7 @@ func (h *Heap) Forget() {
 }
 
 // maxAccounted bounds what a Heap keeps in memory through its current chunks, in encoded bytes.
-const maxAccounted = 256 << 10
+const maxAccounted = 1 << 20
 
 // Account reports that the latest values stand for n encoded bytes. A chunk that is not used up keeps its earlier values
 // in memory, however large they have become, so the Heap forgets its chunks from time to time.

@@ -53,9 +53,12 @@ func Number(p unsafe.Pointer, v uint64) unsafe.Pointer {
 }
 
 // Data writes the length and the bytes of s.
-func Data(p unsafe.Pointer, s string) unsafe.Pointer {
-	p = Number(p, uint64(len(s)))
-	return unsafe.Add(p, copy(unsafe.Slice((*byte)(p), len(s)), s))
+func Data(p unsafe.Pointer, s string) unsafe.Pointer { return Raw(Number(p, uint64(len(s))), s) }
+
+// Raw writes the bytes of s, which may overlap their new place.
+func Raw(p unsafe.Pointer, s string) unsafe.Pointer {
+	copy((*[Unsized]byte)(p)[:len(s):len(s)], s)
+	return unsafe.Add(p, len(s))
 }
 
 // Bytes is like [Data], but returns nil if b does not fit before end.

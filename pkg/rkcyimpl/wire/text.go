@@ -8,7 +8,7 @@ import (
 )
 
 // View returns raw as a string, without a copy. raw must not change while the string is in use.
-func View(raw []byte) string { return unsafe.String(unsafe.SliceData(raw), len(raw)) }
+func View(raw []byte) string { return *(*string)(unsafe.Pointer(&raw)) }
 
 // viewBytes is the inverse of View.
 func viewBytes(s string) []byte { return unsafe.Slice(unsafe.StringData(s), len(s)) }
@@ -63,25 +63,26 @@ func Text(p unsafe.Pointer, end uintptr, s string, mode Mode) unsafe.Pointer {
 		return nil
 	}
 	p = Number(p, uint64(n))
+	// This spells out the helpers of IsASCII, because each inlined call leaves an instruction behind.
 	var seen uint64
 	switch {
 	case n >= 8:
-		last := load64(unsafe.Add(from, n-8))
-		Fixed64(unsafe.Add(p, n-8), last)
+		last := *(*uint64)(unsafe.Add(from, n-8))
+		*(*uint64)(unsafe.Add(p, n-8)) = last
 		seen = marks(last)
 		for i := uintptr(0); i < n-8; i += 8 {
-			word := load64(unsafe.Add(from, i))
-			Fixed64(unsafe.Add(p, i), word)
+			word := *(*uint64)(unsafe.Add(from, i))
+			*(*uint64)(unsafe.Add(p, i)) = word
 			seen |= marks(word)
 		}
 	case n >= 4:
-		first, last := load32(from), load32(unsafe.Add(from, n-4))
-		Fixed32(p, first)
-		Fixed32(unsafe.Add(p, n-4), last)
-		seen = marks(uint64(first)<<32 | uint64(last))
+		first, last := *(*uint32)(from), *(*uint32)(unsafe.Add(from, n-4))
+		*(*uint32)(p) = first
+		*(*uint32)(unsafe.Add(p, n-4)) = last
+		seen = uint64(first | last | (first - 0x01010101) | (last - 0x01010101))
 	default:
 		for i := range len(s) {
-			Byte(unsafe.Add(p, i), s[i])
+			*(*byte)(unsafe.Add(p, i)) = s[i]
 			seen |= uint64(s[i] | (s[i] - 1))
 		}
 	}
