@@ -3,6 +3,7 @@ package sketch
 import (
 	"cmp"
 	"slices"
+	"unsafe"
 
 	"github.com/cespare/xxhash/v2"
 )
@@ -46,24 +47,43 @@ func (s *HotKeys) Add(k Key) int { return s.AddHashed(k, k.Hash()) }
 
 // AddHashed is Add for a caller that has the key's Hash.
 func (s *HotKeys) AddHashed(k Key, hash uint64) int {
+	// A caller that keeps its hot keys passes the very strings again, whose comparison takes no call.
+	for i, other := range &s.hashes[hash%buckets] {
+		if other != hash {
+			continue
+		}
+		e := &s.entries[hash%buckets][i]
+		if e.Count > 0 && s.total != window && isSameMemory(e.Key.Name, k.Name) && isSameMemory(e.Key.Space, k.Space) {
+			s.total++
+			e.Count++
+			return e.Count
+		}
+	}
+	return s.add(k, hash)
+}
+
+func isSameMemory(a, b string) bool {
+	return unsafe.StringData(a) == unsafe.StringData(b) && len(a) == len(b)
+}
+
+func (s *HotKeys) add(k Key, hash uint64) int {
 	if s.total == window {
 		s.Decay()
 	}
 	s.total++
 	bucket, hashes := &s.entries[hash%buckets], &s.hashes[hash%buckets]
-	free := -1
-	for i := range bucket {
-		switch e := &bucket[i]; {
-		case e.Count == 0:
-			free = i
-		case hashes[i] == hash && e.Key == k:
+	for i := range hashes {
+		if e := &bucket[i]; hashes[i] == hash && e.Count > 0 && e.Key == k {
+			e.Key = k
 			e.Count++
 			return e.Count
 		}
 	}
-	if free >= 0 {
-		bucket[free], hashes[free] = Entry{k, 1}, hash
-		return 1
+	for i := ways - 1; i >= 0; i-- {
+		if bucket[i].Count == 0 {
+			bucket[i], hashes[i] = Entry{k, 1}, hash
+			return 1
+		}
 	}
 	for i := range bucket {
 		bucket[i].Count--
