@@ -91,7 +91,7 @@ func (p *Processor) Status() Status {
 		if c := w.pipeline.committer.Load(); c != nil {
 			sum.Sending += c.backlog()
 		}
-		sum.Blocked += int(w.watchdog.abandoned.Load())
+		sum.Blocked += w.watchdog.gauge.Abandoned()
 		if w.watchdog.blocked.Load() {
 			sum.Blocked++
 		}

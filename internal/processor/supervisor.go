@@ -50,7 +50,7 @@ func (w *worker) supervise(ctx context.Context) error {
 		case h := <-timedOut:
 			w.abandon(h, errTimedOut)
 		}
-		if n := w.watchdog.abandoned.Load(); n >= maxAbandoned {
+		if n := w.watchdog.gauge.Abandoned(); n >= maxAbandoned {
 			return fmt.Errorf("%d handlers or functions have exceeded the handler timeout and are still running; "+
 				"restart the process", n)
 		}

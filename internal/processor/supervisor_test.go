@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/watch"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -170,8 +171,8 @@ func TestStallNamesBlockedFunction(t *testing.T) {
 	p.mu.Lock()
 	w := &worker{p: p, member: p.workers[0].member}
 	p.mu.Unlock()
-	w.watchdog.Begin(nil, &rkcyv1.Step{Function: "test.Endless"})
-	w.watchdog.late = w.watchdog.running.handler()
+	endless := &rkcyv1.Step{Function: "test.Endless"}
+	w.watchdog.late = handlerOf(watch.Code{Step: endless, Sequence: w.watchdog.gauge.Begin(nil, endless)})
 	if got := w.currentStalls(time.Now()); len(got) != 1 || got[0].Kind != health.HandlerBlocked ||
 		!strings.Contains(got[0].Cause, "blocked in function test.Endless (") {
 		t.Errorf("got %+v", got)

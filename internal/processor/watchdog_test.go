@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"log/slog"
+	"math"
 	"runtime"
 	"strconv"
 	"strings"
@@ -35,7 +36,7 @@ func (l *lockedBuffer) String() string {
 }
 
 func TestWatchdogLogsSlowHandler(t *testing.T) {
-	d, log := &watchdog{}, &lockedBuffer{}
+	d, log := &watchdog{now: time.Now}, &lockedBuffer{}
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() { d.watch(ctx, slog.New(slog.NewTextHandler(log, nil)), 50*time.Millisecond, time.Hour, nil) })
@@ -49,29 +50,30 @@ func TestWatchdogLogsSlowHandler(t *testing.T) {
 			}
 		}
 	}
-	call := d.Begin(nil, &rkcyv1.Step{Concern: "c", Key: "slow", Command: "Sleep"})
+	call := d.gauge.Begin(nil, &rkcyv1.Step{Concern: "c", Key: "slow", Command: "Sleep"})
 	until("the handler is reported", d.blocked.Load)
-	d.End(call)
+	d.gauge.End(call)
 	until("the report is cleared", func() bool { return !d.blocked.Load() })
 	until("the return is logged", func() bool { return strings.Contains(log.String(), "has returned") })
 	if !strings.Contains(log.String(), "is blocked") || !strings.Contains(log.String(), "key=slow command=Sleep") {
 		t.Errorf("the log is %s", log)
 	}
-	d.Begin(nil, &rkcyv1.Step{Function: "bank.Pay"})
+	d.gauge.Begin(nil, &rkcyv1.Step{Function: "bank.Pay"})
 	until("the function is logged", func() bool { return strings.Contains(log.String(), "function=bank.Pay") })
 }
 
 // The calls of a function are all short, so only its run is slow.
 func TestWatchdogReportsSlowRun(t *testing.T) {
-	d := &watchdog{}
+	d := &watchdog{now: time.Now}
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() { d.watch(ctx, slog.New(slog.DiscardHandler), 20*time.Millisecond, 40*time.Millisecond, nil) })
 	defer wg.Wait()
 	defer cancel()
 	run := d.BeginRun(nil, &rkcyv1.Step{Function: "bank.Payroll"})
-	d.End(d.Begin(nil, &rkcyv1.Step{Concern: "c", Key: "k", Command: "Credit"}))
+	d.gauge.End(d.gauge.Begin(nil, &rkcyv1.Step{Concern: "c", Key: "k", Command: "Credit"}))
 	testkit.Until(t, "the run has timed out", d.TimedOut)
+	testkit.Until(t, "the engine asks for that", func() bool { return d.gauge.MayBeLate(math.MaxInt64) })
 	if h, _, ok := d.blockedHandler(); !ok || h.name() != "function bank.Payroll" {
 		t.Errorf("the status has %v, %v", h.name(), ok)
 	}
@@ -83,15 +85,13 @@ func TestWatchdogReportsSlowRun(t *testing.T) {
 }
 
 func TestInspectionsDoNotDisturbCodeThatReturns(t *testing.T) {
-	d := &watchdog{}
+	d := &watchdog{now: time.Now}
 	var seen atomic.Int32
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		var code stopwatch
 		for seen.Load() < 1000 {
-			d.mu.Lock()
-			d.inspect(&code, time.Time{}, 0, time.Hour)
-			d.mu.Unlock()
+			d.inspect(&code, time.Time{}, 0, time.Hour, nil)
 			if h := code.seen; h.sequence != 0 {
 				seen.Add(1)
 				if h.key != strconv.FormatUint(h.sequence, 10) {
@@ -104,13 +104,30 @@ func TestInspectionsDoNotDisturbCodeThatReturns(t *testing.T) {
 	wg.Go(func() {
 		defer seen.Store(1000) // also if End ends the goroutine
 		for n := 1; seen.Load() < 1000; n++ {
-			call := d.Begin(nil, &rkcyv1.Step{Concern: "c", Key: strconv.Itoa(n), Command: "Credit"})
+			call := d.gauge.Begin(nil, &rkcyv1.Step{Concern: "c", Key: strconv.Itoa(n), Command: "Credit"})
 			runtime.Gosched()
-			d.End(call)
+			d.gauge.End(call)
 		}
 	})
 	wg.Wait()
-	if d.abandoned.Load() != 0 || d.active.Load() != 0 {
-		t.Errorf("%d calls count as abandoned, and call %d as running", d.abandoned.Load(), d.active.Load())
+	if d.gauge.Abandoned() != 0 || !d.gauge.IsRunning(0) {
+		t.Errorf("%d calls count as abandoned, or one as running", d.gauge.Abandoned())
+	}
+}
+
+func TestOnlyANearDeadlineNeedsTheClock(t *testing.T) {
+	now := time.Now()
+	d := &watchdog{now: func() time.Time { return now }}
+	if !d.gauge.MayBeLate(now.Add(time.Hour).UnixMilli()) {
+		t.Error("a watchdog that has not ticked vouches for a deadline")
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	wg.Go(func() { d.watch(ctx, slog.New(slog.DiscardHandler), 100*time.Millisecond, time.Hour, nil) })
+	defer wg.Wait()
+	defer cancel()
+	testkit.Until(t, "a far deadline is safe", func() bool { return !d.gauge.MayBeLate(now.Add(time.Second).UnixMilli()) })
+	if !d.gauge.MayBeLate(now.Add(15 * time.Millisecond).UnixMilli()) {
+		t.Error("a deadline just after the next tick counts as safe")
 	}
 }

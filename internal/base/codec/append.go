@@ -66,11 +66,3 @@ func resizeLength(b []byte, start, reserved int) []byte {
 	binary.PutUvarint(b[start-reserved:], uint64(size))
 	return b[:to+size]
 }
-
-// TextSize returns the number of bytes that AppendText appends for a value of length n.
-func TextSize(n int) int {
-	if n == 0 {
-		return 0
-	}
-	return 1 + protowire.SizeBytes(n)
-}

@@ -19,8 +19,8 @@ func TestNestedFieldsHaveTheShortestLength(t *testing.T) {
 		if got := EndWideField(append(wide, content...), len(wide)); !bytes.Equal(got, want) {
 			t.Errorf("EndWideField of %d bytes: got %.20q, want %.20q", size, got, want)
 		}
-		if got := AppendText(nil, 15, content); len(got) != TextSize(size) || size > 0 && !bytes.HasSuffix(want, got) {
-			t.Errorf("AppendText of %d bytes: got %.20q with %d bytes, want %d", size, got, len(got), TextSize(size))
+		if got := AppendText([]byte("before"), 15, content); size > 0 && !bytes.Equal(got, want) {
+			t.Errorf("AppendText of %d bytes: got %.20q, want %.20q", size, got, want)
 		}
 	}
 }

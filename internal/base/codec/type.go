@@ -1,7 +1,7 @@
 package codec
 
 import (
-	"reflect"
+	"unsafe"
 
 	"google.golang.org/protobuf/proto"
 
@@ -13,13 +13,12 @@ type Type struct {
 	empty func() proto.Message
 	// generated is nil unless the type has a generated codec.
 	generated wire.Message
-	goType    reflect.Type
 }
 
 // TypeOf returns the Type of the messages that empty returns.
 func TypeOf(empty func() proto.Message) Type {
 	generated, _ := empty().(wire.Message)
-	return Type{empty: empty, generated: generated, goType: reflect.TypeOf(generated)}
+	return Type{empty: empty, generated: generated}
 }
 
 // Decode is like UnmarshalUntrusted with a new message, which it returns even after an error. h may be nil.
@@ -33,12 +32,18 @@ func (t *Type) Decode(h *wire.Heap, raw []byte) (proto.Message, error) {
 	return m, MergeUntrusted(raw, m)
 }
 
-// Copy returns what encoding and decoding a plain message would, or nil if it has another type.
-func (t *Type) Copy(h *wire.Heap, plain proto.Message) proto.Message {
-	if t.generated == nil || reflect.TypeOf(plain) != t.goType {
-		return nil
-	}
-	return plain.(wire.Message).CopyWire(h, false)
+// IsGenerated reports whether the type has a generated codec.
+func (t *Type) IsGenerated() bool { return t.generated != nil }
+
+// Has reports whether m, which may be nil, is of the type. It compares the first words of two interface values, because
+// reflection would cost a third as much as copying a small message.
+func (t *Type) Has(m wire.Message) bool {
+	return m != nil && *(*unsafe.Pointer)(unsafe.Pointer(&m)) == *(*unsafe.Pointer)(unsafe.Pointer(&t.generated))
+}
+
+// SameText is a == b. It saves a call if both have the same memory, as the strings of a message and its copy do.
+func SameText(a, b string) bool {
+	return len(a) == len(b) && (unsafe.StringData(a) == unsafe.StringData(b) || a == b)
 }
 
 // DecodeStored is like UnmarshalStored with a new message. h may be nil.

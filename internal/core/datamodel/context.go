@@ -3,8 +3,6 @@ package datamodel
 import (
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/handlerctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
@@ -19,40 +17,35 @@ import (
 func (s *Concern) Context(v *rkcyv1.Visit, key string, config any) concern.Context {
 	in := &handlerctx.Inputs{}
 	setInputs(in, v, config)
-	return concern.Context(handlerctx.New(in, s.Definition.Name, key))
+	return concern.Context(in.For(&s.Definition.Name, key))
 }
 
-// contextOf returns the context for the handler of a call. What that publishes goes to inputsOf(call).events, which is empty.
+// contextOf returns the context for the handler of a call. What that publishes goes to call.Inputs.Published, which is empty.
 func (s *Concern) contextOf(call *modelapi.Call) concern.Context {
-	in, ok := call.Inputs.(*runInputs)
-	if !ok || in.events != nil {
-		in = newInputs(call)
+	if call.Inputs == nil || call.Inputs.Published != nil {
+		renewInputs(call)
 	}
-	return concern.Context(handlerctx.New(&in.Inputs, s.Definition.Name, call.Step.Key))
+	return concern.Context(call.Inputs.For(&s.Definition.Name, call.Step.Key))
 }
-
-// runInputs is the value of modelapi.Call.Inputs. The application may keep a context, so it is never reused.
-type runInputs struct {
-	handlerctx.Inputs
-	events []proto.Message
-}
-
-// inputsOf returns the inputs of the last result of contextOf.
-func inputsOf(call *modelapi.Call) *runInputs { return call.Inputs.(*runInputs) }
 
 var runInputsType = wire.NewType()
 
-func newInputs(call *modelapi.Call) *runInputs {
-	in := wire.New[runInputs](call.Scratch.Heap(), runInputsType)
-	in.Events, call.Inputs = &in.events, in
+func renewInputs(call *modelapi.Call) {
+	in := wire.New[handlerctx.RunInputs](call.Scratch.Heap(), runInputsType)
+	in.Events, call.Inputs = &in.Published, in
 	setInputs(&in.Inputs, call.Visit, call.Config)
-	return in
 }
 
+// setInputs fills in empty inputs.
 func setInputs(in *handlerctx.Inputs, v *rkcyv1.Visit, config any) {
-	in.TxnID = txn.ID(v.GetTxn().GetId())
+	t := v.Txn
+	in.TxnID = txn.ID(t.Id)
 	in.Effective = time.UnixMilli(txnstate.EffectiveTimeMs(v)).UTC()
-	in.Caller = txnstate.CallerOf(v.GetTxn())
+	if t.EndUser || t.CallerName != "" || t.CallerTenant != "" {
+		in.Caller = txnstate.CallerOf(t)
+	}
 	in.Config, _ = config.(*handlerctx.ConfigSet)
-	in.Tracker = txnstate.TrackerOf(v)
+	if txnstate.IsLive(t) {
+		in.Tracker = txnstate.TrackerOf(v)
+	}
 }

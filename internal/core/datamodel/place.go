@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 )
 
@@ -21,17 +22,21 @@ func (s *Concern) notePlaces(w *modelapi.Copy) {
 
 // moves reports whether a write that results in after may need steps. after is nil if it deletes the instance.
 func (s *Concern) moves(w *modelapi.Copy, after proto.Message) bool {
-	if w.Moved || after == nil || w.Current.GetVersion() == 0 {
-		return true
-	}
-	for _, v := range s.watched {
-		if v.of(after) != w.Notes[v.note] {
+	return w.Moved || after == nil || w.Current.GetVersion() == 0 || s.leavesPlaces(w, after)
+}
+
+// leavesPlaces reports whether after differs from what notePlaces has noted.
+func (s *Concern) leavesPlaces(w *modelapi.Copy, after proto.Message) bool {
+	for i := 0; i < len(s.watched); i++ {
+		if value := s.watched[i].of(after); !codec.SameText(value, w.Notes[s.watched[i].note]) {
 			return true
 		}
 	}
-	for i, x := range s.indexes {
-		before := &w.Places[i]
-		if x.Value(after) != before.Value || x.Order != nil && before.Value != "" && !bytes.Equal(x.Order(after), before.Order) {
+	for i := 0; i < len(s.indexes); i++ { // a range loop would keep more values across the calls
+		if value := s.indexes[i].Value(after); !codec.SameText(value, w.Places[i].Value) {
+			return true
+		}
+		if order := s.indexes[i].Order; order != nil && w.Places[i].Value != "" && !bytes.Equal(order(after), w.Places[i].Order) {
 			return true
 		}
 	}

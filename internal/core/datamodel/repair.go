@@ -81,7 +81,8 @@ func (s *Concern) repair(call *modelapi.Call, out *modelapi.Effect) error {
 	w := call.Instance
 	w.Decoded, w.AllKnown, w.Places, w.Moved = nil, false, nil, true
 	out.Defers = s.isConstrained()
-	return s.write(call, value, nil, in, out)
+	out.Change, err = s.changeTo(call, value, nil, in)
+	return err
 }
 
 // appendNew appends those of the steps that the list lacks.

@@ -45,7 +45,7 @@
 // # Inspection
 //
 // Status, Waiting, Conditions, Room, Pending, Backlogged, Dirty and NextDue do not affect the output.
-// View serves direct reads. It is the only part of an engine that other goroutines may use, and has the only mutex.
+// View serves direct reads. It is the only part of an engine that other goroutines may use; package watch serves the Watchdog.
 //
 // # Callbacks
 //
@@ -70,7 +70,7 @@
 //	decoder      decodes and validates it
 //	loader       requests missing rows, for which visits then wait (loader.go, load.go, load_waiter.go)
 //	dispatcher   drops duplicates and routes the message by its kind
-//	direct run   ends a new request at once if it need not wait or travel (direct.go); otherwise:
+//	direct run   ends a new request at once if it need not wait or travel (direct.go, direct_call.go); otherwise:
 //	executor     admits, runs, forwards and resolves visits (executor.go, admission.go, visit.go, resolution.go)
 //	run          runs the function of a visit (run.go); both paths then share the rest
 //	calls        run on handles of their rows (call.go, rows.go)

@@ -347,44 +347,29 @@ func TestBrokenFunctionHasNoEffect(t *testing.T) {
 	}
 }
 
-// pairedWatchdog fails the test unless each call of End belongs to the last call of Begin.
-type pairedWatchdog struct {
-	steppedWatchdog
-	t *testing.T
-	// running is the handle of the code that runs, or 0.
-	running uint64
-	names   []string
-}
-
-func (d *pairedWatchdog) Begin(_ *rkcyv1.Visit, s *rkcyv1.Step) uint64 {
-	name := s.GetFunction() + s.GetCommand()
-	if d.running != 0 {
-		d.t.Errorf("%s begins while %s runs", name, d.names[len(d.names)-1])
-	}
-	d.names = append(d.names, name)
-	d.running = uint64(len(d.names))
-	return d.running
-}
-
-func (d *pairedWatchdog) End(handle uint64) {
-	if handle != d.running {
-		d.t.Errorf("End(%d) while %d runs; a real watchdog would end the goroutine", handle, d.running)
-	}
-	d.running = 0
-}
-
 func TestWatchdogSeesFunctionBetweenItsCalls(t *testing.T) {
-	x := newTable(t)
-	x.cache("alpha/k0")
-	d := &pairedWatchdog{steppedWatchdog: steppedWatchdog{x: x}, t: t}
-	x.engines["alpha"].engine.env.cfg.Watchdog = d
-	f := x.function(lines("alpha/k0 Append", "alpha/k0 Look"))
-	x.submitCall(request{}, f.Step)
-	x.rest()
-	if got, want := fmt.Sprint(d.names), fmt.Sprint([]string{
-		f.Function, "Append", f.Function, "Look", f.Function,
-	}); got != want || d.running != 0 {
-		t.Errorf("watched %s, want %s", got, want)
+	for _, direct := range []bool{true, false} {
+		x := newTable(t)
+		d, seen := &steppedWatchdog{x: x}, []string{}
+		x.onDo(func() { seen = append(seen, d.running()) })
+		x.create("alpha/k0")
+		x.engines["alpha"].engine.watchWith(d)
+		x.engines["alpha"].engine.env.cfg.AvoidDirect = func() bool { return !direct }
+		f := x.function(func(tx txn.Tx) (proto.Message, error) {
+			seen = nil // the client has run the function too, to learn its first calls
+			for range 2 {
+				seen = append(seen, d.running())
+				callLine(tx, "alpha/k0 Do")
+			}
+			seen = append(seen, d.running())
+			return &list{}, nil
+		})
+		x.submitCall(request{}, f.Step)
+		x.rest()
+		want := []string{"1 " + f.Function, "2 Do", "3 " + f.Function, "4 Do", "5 " + f.Function}
+		if !slices.Equal(seen, want) || d.running() != "" {
+			t.Errorf("direct %v: watched %q, and finally %q; want %q", direct, seen, d.running(), want)
+		}
 	}
 }
 
@@ -415,7 +400,7 @@ func (panickingObserver) Finished(e *Execution) {
 func TestPanicWithinACallReachesTheWorker(t *testing.T) {
 	x := newTable(t)
 	x.engines["alpha"].engine.env.cfg.Observer = panickingObserver{}
-	x.engines["alpha"].engine.env.cfg.Watchdog = &pairedWatchdog{steppedWatchdog: steppedWatchdog{x: x}, t: t}
+	x.engines["alpha"].engine.watchWith(&steppedWatchdog{x: x})
 	x.submitFunc(request{}, func(tx txn.Tx) (proto.Message, error) {
 		defer func() { _ = recover() }()
 		return lines("alpha/k0 Append")(tx)

@@ -1,9 +1,10 @@
 package engine
 
 import (
-	"google.golang.org/protobuf/proto"
+	"encoding/binary"
+	"unsafe"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -11,77 +12,120 @@ import (
 // maxHotBytes is the size of the largest value that hotRows keeps decoded. That memory counts toward no limit.
 const maxHotBytes = 4 << 10
 
-// hotRows remembers some of the instances that direct runs have written in the batch being built, so that the next run
-// need not route, find and decode them. The cache's bytes remain the truth: a row counts only while the cache has the same
-// change. A run takes the model's work out of a row, and puts it back only when it commits.
+// maxHotAccounted limits the memory that the rows can keep through their chunks; see wire.Heap.Account.
+const maxHotAccounted = 2 << 20
+
+const hotRowBits = 9
+
+// hotRows keeps the entries of some instances that direct runs have recently written, so that the next run need not route,
+// find and decode them. The cache's bytes remain the truth: a row counts only while the cache has the same change. A run
+// takes a row out, and puts it back only when it commits.
 type hotRows struct {
-	rows [256]hotRow
+	rows [1 << hotRowBits]hotRow
 	// used lists the rows that are not empty.
 	used []*hotRow
+	// run counts the runs.
+	run uint64
+	// accounted is the sum of the arguments of account since the last call of clear.
+	accounted int
 }
 
 type hotRow struct {
-	concern, key string
-	part         *partition
-	cached       cache.Handle
-	// change is the sequence number of the change that has stored this version.
+	// entry is as if a run had just opened the instance for writing, except that it lacks the value.
+	entry   entry
+	concern string
+	// change is the sequence number of the change that has stored this version, or 0 if the row has been taken.
 	change uint64
-
-	// The remaining fields are those of modelapi.Copy.
-	decoded proto.Message
-	notes   []string
-	places  []modelapi.Place
+	// size is the length of the value.
+	size int
+	// takenBy is the last hotRows.run that has taken the row.
+	takenBy uint64
 }
 
-// slot returns the only row that can have the instance of an entry.
-func (h *hotRows) slot(e *entry) *hotRow { return &h.rows[e.keyHash%uint64(len(h.rows))] }
-
-// open opens a new entry for the step s, if the batch has written its instance, and nobody else has an interest in it.
-func (h *hotRows) open(e *entry, s *rkcyv1.Step) bool {
-	row := h.slot(e)
-	p := row.part
-	if p == nil || row.key != s.Key || row.concern != s.Concern || len(p.cancels.order) > 0 || !p.locks.IsFree(s.Key) {
-		return false
+// slot returns the only row that can have the instance with a key. Keys tend to differ at the end, and a collision only
+// costs time.
+func (h *hotRows) slot(key string) *hotRow {
+	n := len(key)
+	hash := uint64(n)
+	switch raw := unsafe.Slice(unsafe.StringData(key), n); {
+	case n >= 8:
+		hash += binary.LittleEndian.Uint64(raw[n-8:]) + 31*binary.LittleEndian.Uint64(raw)
+	case n >= 4:
+		hash += uint64(binary.LittleEndian.Uint32(raw[n-4:]))<<24 + uint64(binary.LittleEndian.Uint32(raw))
+	case n > 0:
+		hash += uint64(key[0])<<8 + uint64(key[n/2])<<16 + uint64(key[n-1])<<24
 	}
-	e.stored.Value, e.stored.Version = p.instances.GetChange(row.cached, row.change)
-	if e.stored.Version == 0 {
-		return false
-	}
-	e.part, e.cached, e.write = p, row.cached, true
-	e.Hot = len(e.stored.Value) <= maxHotBytes
-	e.Decoded, e.AllKnown, row.decoded = row.decoded, row.decoded != nil, nil
-	// Swapping leaves the row with empty lists, and saves both sides an allocation.
-	e.Notes, row.notes = row.notes, e.Notes
-	e.Places, row.places = row.places, e.Places
-	return true
+	return &h.rows[hash*0x9e3779b97f4a7c15>>(64-hotRowBits)]
 }
 
-// put remembers an entry whose change is the last of its partition.
+// take returns the entry for the instance of s, if the row has it, and nobody else has an interest in it.
+func (h *hotRows) take(row *hotRow, s *rkcyv1.Step) *entry {
+	e := &row.entry
+	if row.change == 0 || e.key != s.Key || !codec.SameText(row.concern, s.Concern) {
+		return nil
+	}
+	if len(e.part.cancels.order) > 0 || !e.part.locks.IsFree(e.key) {
+		return nil
+	}
+	value, ok := e.part.instances.GetChange(e.cached, row.change, e.stored.Version, row.size)
+	if !ok {
+		return nil
+	}
+	e.stored.Value, row.change, row.takenBy = value, 0, h.run
+	return e
+}
+
+// put remembers an entry whose instance exists, and whose change is the last of its partition. The run must have no further
+// use for it.
 func (h *hotRows) put(e *entry) {
-	row := h.slot(e)
-	if row.part == nil {
+	row, size, version := e.hotRow, len(e.Current.Value), e.Current.Version
+	kept := &row.entry
+	switch {
+	case e != kept && row.takenBy == h.run: // another entry of the run is in that memory
+		return
+	case e != kept || e.Moved || e.Calls != nil:
+		h.fill(row, e)
+	}
+	row.change, row.size = kept.part.changes, size
+	kept.stored.Value, kept.stored.Version = nil, version // the value would keep a block of the cache in memory
+	kept.Change, kept.change, kept.changeBytes, kept.executed = nil, nil, 0, false
+	kept.Hot = size <= maxHotBytes
+	if !kept.Hot || !kept.AllKnown || kept.Decoded == nil {
+		kept.Decoded, kept.AllKnown = nil, false
+	}
+}
+
+// fill makes the entry of a row a new one for the instance of e, which may be that very entry.
+func (h *hotRows) fill(row *hotRow, e *entry) {
+	if row.entry.part == nil {
 		h.used = append(h.used, row)
 	}
-	row.concern, row.key, row.part, row.cached, row.change = e.first.Concern, e.key, e.part, e.cached, e.part.changes
-	row.decoded, row.notes, row.places = nil, row.notes[:0], row.places[:0]
-	if !e.Hot { // most instances are written once per batch
-		return
+	work := modelapi.Copy{Notes: row.entry.Notes[:0], Places: row.entry.Places[:0]}
+	if e.Hot { // most other instances are not written again soon
+		work.Decoded, work.AllKnown = e.Decoded, e.AllKnown
 	}
-	if e.AllKnown && len(e.Current.Value) <= maxHotBytes {
-		row.decoded = e.Decoded
-	}
-	if !e.Moved {
-		e.Notes, row.notes = row.notes, e.Notes
-		e.Places, row.places = row.places, e.Places
+	row.concern = e.first.Concern
+	row.entry = entry{key: e.key, keyHash: e.keyHash, hotRow: row, part: e.part, write: true, cached: e.cached, Copy: work}
+}
+
+// isKept reports whether e is the memory of a hot row.
+func (e *entry) isKept() bool { return e.hotRow != nil && e == &e.hotRow.entry }
+
+// account reports that a run has handled n encoded bytes.
+func (h *hotRows) account(n int) { h.accounted += n }
+
+// beginRun is called when the last run has let go of its entries.
+func (h *hotRows) beginRun() {
+	h.run++
+	if h.accounted > maxHotAccounted {
+		h.clear()
 	}
 }
 
-// clear forgets all instances.
+// clear forgets all instances. No run may be using one.
 func (h *hotRows) clear() {
 	for _, row := range h.used {
-		row.concern, row.key, row.part, row.decoded = "", "", nil, nil
-		clear(row.notes)
-		clear(row.places)
+		*row = hotRow{}
 	}
-	h.used = h.used[:0]
+	h.used, h.accounted = h.used[:0], 0
 }

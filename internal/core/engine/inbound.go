@@ -27,6 +27,9 @@ import (
 type inbound struct {
 	streams  map[uint64]*stream     // by writer
 	requests map[uint64]*requestSet // by writer
+	// last is the element of requests that was used last, for lastWriter. Requests come in runs from one edge.
+	last       *requestSet
+	lastWriter uint64
 	// evicted is the highest id of an evicted edge.
 	evicted uint64
 	// dirty lists the ids of the writers whose state changed since the last flush. The id 0 is not a writer:
@@ -98,7 +101,7 @@ func (in *inbound) isDuplicate(r *logrecord.Record) bool {
 		return false
 	}
 	if writerid.SendsRequests(r.Writer) {
-		set := in.requests[r.Writer]
+		set := in.findRequests(r.Writer)
 		return set != nil && set.numbers.Has(r.Sequence)
 	}
 	s := in.streams[r.Writer]
@@ -158,7 +161,7 @@ func (in *inbound) gaps() (gaps []*gap) {
 }
 
 func (in *inbound) receiveRequest(r *logrecord.Record, edgeLimit, rangeLimit int) verdict {
-	set := in.requests[r.Writer]
+	set := in.findRequests(r.Writer)
 	if set == nil {
 		if in.mayHaveEvicted(r.Writer) { // its set may have had this number
 			return uncertain
@@ -181,6 +184,14 @@ func (in *inbound) receiveRequest(r *logrecord.Record, edgeLimit, rangeLimit int
 	return accepted
 }
 
+// findRequests returns in.requests[writer].
+func (in *inbound) findRequests(writer uint64) *requestSet {
+	if in.last == nil || in.lastWriter != writer {
+		in.last, in.lastWriter = in.requests[writer], writer
+	}
+	return in.last
+}
+
 func (in *inbound) mayHaveEvicted(writer uint64) bool {
 	// Edge ids begin with a timestamp, and the lowest are evicted first. A higher one without a set is therefore new.
 	return writerid.IsEdge(writer) && writer <= in.evicted && in.requests[writer] == nil
@@ -201,6 +212,7 @@ func (in *inbound) evictEdges(limit int) {
 	edges := slices.DeleteFunc(slices.Sorted(maps.Keys(in.requests)), func(writer uint64) bool { return !writerid.IsEdge(writer) })
 	for _, writer := range edges[:max(len(edges)-limit, 0)] {
 		delete(in.requests, writer)
+		in.last = nil
 		in.evicted = max(in.evicted, writer)
 		in.markDirty(writer)
 		in.markDirty(0)
@@ -212,6 +224,7 @@ func (in *inbound) evictEdges(limit int) {
 // numbers for it may be incomplete.
 func (in *inbound) inheritRequests(from *inbound) {
 	maps.DeleteFunc(in.requests, func(writer uint64, _ *requestSet) bool { return from.mayHaveEvicted(writer) })
+	in.last = nil
 	for _, writer := range slices.Sorted(maps.Keys(from.requests)) {
 		if !in.mayHaveEvicted(writer) {
 			in.restore(from.record(writer))

@@ -51,9 +51,9 @@ func (f *keptFunctions) run(v *rkcyv1.Visit, function *txnfunc.Coroutine) txnfun
 		}
 	}()
 	cfg := &f.runner.env.cfg
-	watch := f.runner.beginCode(v, v.GetTxn().GetCall())
+	watch := f.runner.gauge.Begin(v, v.GetTxn().GetCall())
 	out := cfg.Sequencer.Replay(v, cfg.Functions, function)
-	f.runner.endCode(watch)
+	f.runner.gauge.End(watch)
 	kept = function.IsSuspended()
 	if kept {
 		saga, _ := cfg.Sequencer.Progress(v)
@@ -73,8 +73,8 @@ func (f *keptFunctions) stop() {
 // stopFunction ends a suspended function. Its code still runs until it returns, so the watchdog has to watch it.
 func (r *runner) stopFunction(v *rkcyv1.Visit, call *rkcyv1.Step, function *txnfunc.Coroutine) {
 	if function.IsSuspended() {
-		watch := r.beginCode(v, call)
+		watch := r.gauge.Begin(v, call)
 		function.Stop()
-		r.endCode(watch)
+		r.gauge.End(watch)
 	}
 }

@@ -1,8 +1,6 @@
 package engine
 
 import (
-	"encoding/binary"
-
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
@@ -81,7 +79,8 @@ func (o *output) outcome(v *rkcyv1.Visit, r *rkcyv1.Response) []byte {
 	} else {
 		raw = appendResponse(raw, r)
 	}
-	raw = binary.AppendUvarint(binary.AppendUvarint(raw, responseEnded<<3), uint64(max(o.env.nowMs, 1)))
+	raw, c := codec.Reserve(raw, 1, 0)
+	raw = c.FarNumber(responseEnded, uint64(max(o.env.nowMs, 1))).UpTo(raw)
 	if !cfg.History || v.GetTxn().GetCall() == nil { // v is nil for a retry that has waited
 		return raw
 	}

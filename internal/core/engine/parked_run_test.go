@@ -3,7 +3,6 @@ package engine
 import (
 	"fmt"
 	"math"
-	"runtime"
 	"slices"
 	"testing"
 	"time"
@@ -368,29 +367,18 @@ func TestRunIsNotParked(t *testing.T) {
 	}
 }
 
-// abandoningWatchdog abandons the code that is running once abandon is set.
-type abandoningWatchdog struct {
-	steppedWatchdog
-	abandon bool
-}
-
-func (d *abandoningWatchdog) End(uint64) {
-	if d.abandon {
-		runtime.Goexit()
-	}
-}
-
 // Wherever a function that is kept in memory times out, its goroutine and that of the worker must end.
 func TestKeptFunctionCanBeAbandoned(t *testing.T) {
 	for _, isSaga := range []bool{false, true} {
 		for _, next := range []string{"call", "Get", "return"} {
 			t.Run(fmt.Sprint(isSaga, " ", next), func(t *testing.T) {
 				x := newColdTable(t)
-				d := &abandoningWatchdog{steppedWatchdog: steppedWatchdog{x: x.table}}
-				x.engine().env.cfg.Watchdog, x.engine().env.cfg.keepAfter = d, 0
+				d := &steppedWatchdog{x: x.table}
+				x.engine().watchWith(d)
+				x.engine().env.cfg.keepAfter = 0
 				x.submitFunc(request{saga: isSaga}, x.coldCalls("Append", func(tx txn.Tx) (proto.Message, error) {
 					outstanding := callLine(tx, "alpha/k1 Append")
-					d.abandon = true
+					d.abandon()
 					if next == "return" {
 						return &list{}, nil
 					}

@@ -30,16 +30,14 @@ func (x *table) create(instances ...string) {
 func TestPlainReadsSkipTheHandlerAndTakeNoLock(t *testing.T) {
 	x := newTable(t)
 	x.create("alpha/k0", "alpha/k1")
-	d := &pairedWatchdog{steppedWatchdog: steppedWatchdog{x: x}, t: t}
-	x.engines["alpha"].engine.env.cfg.Watchdog = d
+	d := &steppedWatchdog{x: x}
+	x.engines["alpha"].engine.watchWith(d)
 	before := x.stats("alpha")
 	s := x.submitReader(request{}, lines("alpha/k0 read", "alpha/k1 read"))
 	x.rest()
 	wantCode(t, s, 0)
-	for _, name := range d.names {
-		if name == txn.CommandRead {
-			t.Error("a read has gone through the model")
-		}
+	if n := d.gauge.Exited().Sequence; n != 3 { // the function begins, and resumes after each call
+		t.Errorf("code has begun %d times, so a read has gone through the model", n)
 	}
 	if after := x.stats("alpha"); after.Visits-before.Visits != 2 || after.Cache.Hits-before.Cache.Hits != 2 {
 		t.Errorf("got %d visits and %d hits, want 2 of each", after.Visits-before.Visits, after.Cache.Hits-before.Cache.Hits)
@@ -127,7 +125,7 @@ func TestPlainReadWaitsForAWriteIntent(t *testing.T) {
 func TestPlainReadsEndAtTheDeadline(t *testing.T) {
 	x := newTable(t)
 	x.create("alpha/k0")
-	x.engines["alpha"].engine.env.cfg.Watchdog = &steppedWatchdog{x: x}
+	x.engines["alpha"].engine.watchWith(&steppedWatchdog{x: x})
 	var reads int
 	s := x.submitReader(request{timeout: time.Second}, func(tx txn.Tx) (proto.Message, error) {
 		for range 2000 {

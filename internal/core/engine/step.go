@@ -275,6 +275,10 @@ func (e *Engine) finish(checkpoint bool) *Batch {
 		// owner's records.
 		snapshot := checkpoint && p.state.NeedsSnapshot(env.cfg.StateRecords)
 		if p.isTouched() || snapshot {
+			if f.partitions == nil { // most small batches then need no second allocation
+				const few = 4
+				f.partitions, b.parts, b.state = make([]*partition, 0, few), make([]position, 0, few), make([]logrecord.Record, 0, few)
+			}
 			p.flush(b, f.number)
 			f.partitions = append(f.partitions, p)
 		}
@@ -286,7 +290,6 @@ func (e *Engine) finish(checkpoint bool) *Batch {
 	// Even a response that has changed nothing needs an append. Without it, a former owner would answer from stale memory.
 	b.needsAppend = len(f.partitions) > 0 || len(b.Replies) > 0
 	e.loader.endBatch()
-	e.dispatcher.direct.run.hot.clear()
 	e.flights = append(e.flights, f)
 	return b
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/watch"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
@@ -349,17 +350,19 @@ func TestStoredCallAboveLoweredLimitWaitsWhileRequestsContinue(t *testing.T) {
 }
 
 // slowClock is a Watchdog whose time advances by a millisecond with each run of a function.
-type slowClock struct{ now time.Time }
+type slowClock struct {
+	now   time.Time
+	gauge watch.Gauge
+}
 
 func (c *slowClock) BeginRun(*rkcyv1.Visit, *rkcyv1.Step) uint64 {
 	c.now = c.now.Add(time.Millisecond)
 	return 0
 }
-func (*slowClock) EndRun(uint64)                            {}
-func (*slowClock) TimedOut() bool                           { return false }
-func (c *slowClock) Now() time.Time                         { return c.now }
-func (*slowClock) Begin(*rkcyv1.Visit, *rkcyv1.Step) uint64 { return 1 }
-func (*slowClock) End(uint64)                               {}
+func (*slowClock) EndRun(uint64)         {}
+func (*slowClock) TimedOut() bool        { return false }
+func (c *slowClock) Now() time.Time      { return c.now }
+func (c *slowClock) Gauge() *watch.Gauge { return &c.gauge }
 
 func TestDueCallsLeaveTimeForRequests(t *testing.T) {
 	x := newTable(t)
@@ -374,7 +377,7 @@ func TestDueCallsLeaveTimeForRequests(t *testing.T) {
 	}
 	x.scheduleAll("k0", steps...)
 	x.now = x.now.Add(time.Minute)
-	x.engines["alpha"].engine.env.cfg.Watchdog = &slowClock{x.now}
+	x.engines["alpha"].engine.watchWith(&slowClock{now: x.now})
 	x.work("alpha")
 	x.work("alpha")
 	s := x.send(time.Hour, "alpha/k1 Append")

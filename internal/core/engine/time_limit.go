@@ -38,6 +38,9 @@ func (r *run) runWatched() txnfunc.Outcome {
 	return r.run()
 }
 
+// mayBeLate reports whether the next call needs checkTime.
+func (r *run) mayBeLate() bool { return r.x.runner.gauge.MayBeLate(r.v.Txn.DeadlineMs) && r.tried > 0 }
+
 // checkTime returns an error, and sets r.interrupted, if the run has no time left for the call s, which is not its first.
 // A run always makes the steps that the engine adds to a call.
 func (r *run) checkTime(s *rkcyv1.Step) *txn.Error {

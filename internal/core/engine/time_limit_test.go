@@ -1,11 +1,13 @@
 package engine
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/watch"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -16,6 +18,7 @@ import (
 type steppedWatchdog struct {
 	x     *table
 	began time.Time
+	gauge watch.Gauge
 }
 
 const steppedTimeout = 30 * time.Second
@@ -25,11 +28,27 @@ func (d *steppedWatchdog) BeginRun(*rkcyv1.Visit, *rkcyv1.Step) uint64 {
 	return 1
 }
 
-func (d *steppedWatchdog) TimedOut() bool                         { return d.x.now.Sub(d.began) >= steppedTimeout }
-func (d *steppedWatchdog) Now() time.Time                         { return d.x.now }
-func (*steppedWatchdog) EndRun(uint64)                            {}
-func (*steppedWatchdog) Begin(*rkcyv1.Visit, *rkcyv1.Step) uint64 { return 1 }
-func (*steppedWatchdog) End(uint64)                               {}
+func (d *steppedWatchdog) TimedOut() bool      { return d.x.now.Sub(d.began) >= steppedTimeout }
+func (d *steppedWatchdog) Now() time.Time      { return d.x.now }
+func (*steppedWatchdog) EndRun(uint64)         {}
+func (d *steppedWatchdog) Gauge() *watch.Gauge { return &d.gauge }
+
+// abandon abandons the code that is running.
+func (d *steppedWatchdog) abandon() { d.gauge.Inspect(func(watch.Code) bool { return true }) }
+
+// running describes the code that is running: its number, and the name of its function or command.
+func (d *steppedWatchdog) running() (code string) {
+	d.gauge.Inspect(func(c watch.Code) bool {
+		code = fmt.Sprint(c.Sequence, " ", c.Step.GetFunction(), c.Step.GetCommand())
+		return false
+	})
+	return code
+}
+
+// watchWith replaces the Watchdog of an engine.
+func (e *Engine) watchWith(d Watchdog) {
+	e.env.cfg.Watchdog, e.executor.runner.gauge = d, d.Gauge()
+}
 
 // newTimedTable returns a table in which each call of alpha's command Do takes 100 ms, and the number of those calls.
 func newTimedTable(t *testing.T) (x *table, calls *int) {
@@ -39,7 +58,7 @@ func newTimedTable(t *testing.T) (x *table, calls *int) {
 		x.now, l.Paths = x.now.Add(100*time.Millisecond), []string{ctx.TxnID().String()}
 		return l, nil
 	})
-	x.engines["alpha"].engine.env.cfg.Watchdog = &steppedWatchdog{x: x}
+	x.engines["alpha"].engine.watchWith(&steppedWatchdog{x: x})
 	return x, calls
 }
 

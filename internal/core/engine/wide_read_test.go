@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/watch"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/theater"
 	theaterv1 "github.com/rocketcycle/rocketcycle/internal/testkit/theater/proto/theater/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
@@ -19,6 +20,7 @@ import (
 type costlyWatchdog struct {
 	mu    sync.Mutex
 	calls uint64
+	gauge watch.Gauge
 }
 
 func (d *costlyWatchdog) note() uint64 {
@@ -30,8 +32,7 @@ func (d *costlyWatchdog) note() uint64 {
 
 func (d *costlyWatchdog) BeginRun(*rkcyv1.Visit, *rkcyv1.Step) uint64 { return d.note() }
 func (d *costlyWatchdog) EndRun(uint64)                               { d.note() }
-func (d *costlyWatchdog) Begin(*rkcyv1.Visit, *rkcyv1.Step) uint64    { return d.note() }
-func (d *costlyWatchdog) End(uint64)                                  { d.note() }
+func (d *costlyWatchdog) Gauge() *watch.Gauge                         { return &d.gauge }
 func (*costlyWatchdog) TimedOut() bool                                { return false }
 func (*costlyWatchdog) Now() time.Time                                { return time.Now() }
 

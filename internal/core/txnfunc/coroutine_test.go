@@ -5,8 +5,6 @@ import (
 	"slices"
 	"testing"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -17,12 +15,12 @@ type reluctantHost struct {
 	refused bool
 }
 
-func (h *reluctantHost) Call(s *rkcyv1.Step, _ proto.Message) error {
+func (h *reluctantHost) Call(s *rkcyv1.Step) error {
 	h.refused = !h.refused
 	if h.refused {
 		return ErrSuspended
 	}
-	return h.world.Call(s, nil)
+	return h.world.Call(s)
 }
 
 func TestCoroutineContinuesItsFunction(t *testing.T) {

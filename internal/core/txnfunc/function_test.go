@@ -73,7 +73,7 @@ func newWorld(t *testing.T, f txn.Function) *world {
 
 func (w *world) set() Set { return Set{"test.F": &w.f} }
 
-func (w *world) Call(s *rkcyv1.Step, _ proto.Message) error {
+func (w *world) Call(s *rkcyv1.Step) error {
 	w.visit.Steps = append(w.visit.Steps, s)
 	if w.owner(s.GetKey()) == w.worker {
 		s.Result = w.execute(s)
@@ -204,7 +204,7 @@ func TestPanicNamesFunction(t *testing.T) {
 
 type hostFunc func(*rkcyv1.Step) error
 
-func (f hostFunc) Call(s *rkcyv1.Step, _ proto.Message) error { return f(s) }
+func (f hostFunc) Call(s *rkcyv1.Step) error { return f(s) }
 
 // The engine panics to report a violated invariant. That must not pass for a panic of the function.
 func TestPanicOfHostIsPassedOn(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -22,9 +23,9 @@ func (t *tx) conclude(response proto.Message, err error, out *Outcome) {
 	var ignored *call
 	outstanding := false
 	for _, c := range t.calls {
-		result := c.step.Result
-		outstanding = outstanding || result == nil
-		if result != nil && result.Error != nil && !c.seen && ignored == nil {
+		if result := c.step.Result; result == nil {
+			outstanding = true
+		} else if result.Error != nil && !c.seen && ignored == nil {
 			ignored = c
 		}
 	}
@@ -54,7 +55,7 @@ func (t *tx) conclude(response proto.Message, err error, out *Outcome) {
 			out.State = Invalid
 			return
 		}
-		out.State, out.Result = Returned, t.scratch.Result(value, t.subjectVersion())
+		out.State, out.Result = Returned, t.scratch.Response(value, t.subjectVersion())
 	}
 }
 
@@ -102,20 +103,26 @@ func (t *tx) failure(err *txn.Error) *txn.Error {
 
 // subjectVersion returns the version of the subject after the last call on it, or 0 if there is no subject.
 func (t *tx) subjectVersion() (version uint64) {
-	subject := t.subject
-	chosen := subject != instance{}
+	concern, key := t.subject.concern, t.subject.key
+	chosen := concern != "" || key != ""
+	if !chosen && len(t.calls) > 1 { // most functions begin with two instances
+		if a, b := t.calls[0].step.Key, t.calls[1].step.Key; a != "" && b != "" && a != b {
+			return 0
+		}
+	}
 	for _, c := range t.calls {
 		s := c.step
-		if subject.concern == "" && subject.key == "" {
-			subject = instance{s.Concern, s.Key}
+		if concern == "" && key == "" {
+			concern, key = s.Concern, s.Key
 		}
-		switch isSubject := s.Function == "" && s.Key == subject.key && s.Concern == subject.concern; {
+		switch {
 		case s.Concern == "" && s.Key == "" && s.Function == "": // a sleep
-		case isSubject && s.Command == txnctx.CommandRole: // members with the same role have different versions
-		case isSubject:
+		case s.Function != "" || !codec.SameText(s.Key, key) || !codec.SameText(s.Concern, concern):
+			if !chosen {
+				return 0
+			}
+		case s.Command != txnctx.CommandRole: // members with the same role have different versions
 			version = s.Result.GetVersion()
-		case !chosen:
-			return 0
 		}
 	}
 	return version

@@ -21,13 +21,24 @@ var (
 // A mutex would protect the engine, but not the transaction: a function that does not wait for its goroutines would
 // commit whichever of their calls happened to come first.
 type owner struct {
-	// goroutine identifies the goroutine that runs the function. Only that goroutine accesses refusal.
+	// goroutine identifies the goroutine that runs the function. Only that goroutine accesses state.
 	goroutine int64
-	// refusal is nil while the function's own code runs, and otherwise errEnded or errNested.
-	refusal error
+	state     ownerState
 	// shared is set once another goroutine has used the Tx.
 	shared atomic.Bool
 }
+
+// ownerState says whose code runs.
+type ownerState uint8
+
+const (
+	// inFunction means that the function's own code runs. In no other state may the Tx be used.
+	inFunction ownerState = iota
+	// nested means that Host.Call or a condition runs.
+	nested
+	inPlainCall
+	ended
+)
 
 // admits reports whether the caller may use the Tx. If not, the caller must return without accessing its state.
 //
@@ -38,10 +49,13 @@ func (o *owner) admits() bool {
 		o.shared.Store(true)
 		return false
 	}
-	if o.refusal != nil {
-		panic(o.refusal)
+	switch o.state {
+	case inFunction:
+		return true
+	case ended:
+		panic(errEnded)
 	}
-	return true
+	panic(errNested)
 }
 
 func errShared() *txn.Error {

@@ -34,6 +34,13 @@ func IsWaiting(v *rkcyv1.Visit) bool { return !Undoing(v) && SagaStep(v).GetWait
 // EffectiveTimeMs returns the time that the unit of v sees, in Unix ms. It is never before a time that the function of a
 // saga has seen, which a worker with another clock may have recorded.
 func EffectiveTimeMs(v *rkcyv1.Visit) int64 {
+	if v != nil && v.TimeMs > 0 && v.Saga == nil {
+		return v.TimeMs
+	}
+	return effectiveTimeMs(v)
+}
+
+func effectiveTimeMs(v *rkcyv1.Visit) int64 {
 	ms := v.GetTimeMs()
 	if ms == 0 {
 		ms = v.GetTxn().GetEffectiveTimeMs()

@@ -13,13 +13,20 @@ import (
 //
 // Any other run can outlive its successors, and so has a nil *Scratch, which allocates each value by itself.
 type Scratch struct {
-	steps   pool[rkcyv1.Step]
-	results pool[rkcyv1.StepResult]
-	changes pool[changeMemory]
-	values  wire.Buffer
-	list    []*rkcyv1.Step
+	plain    pool[plainCall]
+	steps    pool[rkcyv1.Step]
+	results  pool[rkcyv1.StepResult]
+	response rkcyv1.StepResult
+	changes  pool[changeMemory]
+	values   wire.Buffer
+	list     []*rkcyv1.Step
 
 	heap wire.Heap
+}
+
+type plainCall struct {
+	step   rkcyv1.Step
+	result rkcyv1.StepResult
 }
 
 type changeMemory struct {
@@ -38,7 +45,7 @@ type pool[T any] struct{ items []T }
 
 func (p *pool[T]) next() *T {
 	n := len(p.items)
-	if n == cap(p.items) {
+	if n >= cap(p.items) {
 		return new(T)
 	}
 	p.items = p.items[:n+1]
@@ -50,7 +57,9 @@ func (p *pool[T]) reset() {
 		p.items = make([]T, 0, max(2*n, minPoolItems))
 		return
 	}
-	clear(p.items)
+	if len(p.items) > 0 {
+		clear(p.items)
+	}
 	p.items = p.items[:0]
 }
 
@@ -59,6 +68,11 @@ func NewScratch() *Scratch { return &Scratch{values: wire.NewBuffer(scratchBytes
 
 // Reset makes all memory available.
 func (s *Scratch) Reset() {
+	if n := len(s.plain.items); n < min(minPoolItems, cap(s.plain.items)) {
+		s.plain.items = s.plain.items[:0] // each call sets the same fields, and so few keep little in memory
+	} else {
+		s.plain.reset()
+	}
 	s.steps.reset()
 	s.results.reset()
 	s.changes.reset()
@@ -81,9 +95,17 @@ func (s *Scratch) Step() *rkcyv1.Step {
 	return s.steps.next()
 }
 
+// PlainStep returns a step whose caller must set all of Concern, Key, Command, Payload, Access, Trusted and NewKey, and no
+// other field. Its Result is memory for Value and Version, which the caller must also set, unless it replaces Result.
+func (s *Scratch) PlainStep() *rkcyv1.Step {
+	c := s.plain.next()
+	c.step.Result = &c.result
+	return &c.step
+}
+
 // List returns an empty list with room for the steps of most runs. It is valid until the next call.
 func (s *Scratch) List() []*rkcyv1.Step {
-	if n := cap(s.steps.items); cap(s.list) < n {
+	if n := cap(s.plain.items) + cap(s.steps.items); cap(s.list) < n {
 		s.list = make([]*rkcyv1.Step, 0, n)
 	}
 	return s.list
@@ -99,6 +121,15 @@ func (s *Scratch) Result(value []byte, version uint64) *rkcyv1.StepResult {
 	return r
 }
 
+// Response is Result for the one response of a function.
+func (s *Scratch) Response(value []byte, version uint64) *rkcyv1.StepResult {
+	if s == nil {
+		return &rkcyv1.StepResult{Value: value, Version: version}
+	}
+	s.response.Value, s.response.Version = value, version
+	return &s.response
+}
+
 // Change returns a change whose only field is After, which is empty.
 func (s *Scratch) Change() *rkcyv1.Change {
 	var m *changeMemory
@@ -111,23 +142,22 @@ func (s *Scratch) Change() *rkcyv1.Change {
 	return &m.change
 }
 
+// Put is a faster EncodePlain for a direct run. It also returns nil if the memory is used up.
+func (s *Scratch) Put(m wire.Message) []byte { return s.values.Put(m) }
+
 // EncodePlain returns the encoding of m if there is nothing to report about it; see package wire. Otherwise it returns
 // nil, and the caller has to use Encode.
 func (s *Scratch) EncodePlain(m proto.Message) []byte {
-	if generated, ok := m.(wire.Message); ok {
-		return s.EncodeGenerated(generated)
+	generated, ok := m.(wire.Message)
+	if !ok {
+		return nil
 	}
-	return nil
-}
-
-// EncodeGenerated is EncodePlain for a message that is known to have a generated codec.
-func (s *Scratch) EncodeGenerated(m wire.Message) []byte {
 	if s != nil {
-		if raw := s.values.Put(m); raw != nil {
+		if raw := s.values.Put(generated); raw != nil {
 			return raw
 		}
 	}
-	if raw, plain := wire.AppendPlain([]byte{}, m); plain {
+	if raw, plain := wire.AppendPlain([]byte{}, generated); plain {
 		return raw
 	}
 	return nil

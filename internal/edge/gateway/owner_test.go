@@ -101,7 +101,7 @@ func (o *owner) Send(_ context.Context, _ string, _ int32, _, value []byte) erro
 }
 
 // Call implements txnfunc.Host. The caller holds o.mu.
-func (o *owner) Call(s *rkcyv1.Step, _ proto.Message) (err error) {
+func (o *owner) Call(s *rkcyv1.Step) (err error) {
 	if e := txnstate.CheckPrecondition(s, o.versions[s.GetKey()]); e != nil {
 		return e
 	}

@@ -36,7 +36,7 @@ func newCluster(w *Workload, r *router, configure func(*engine.Config)) (*cluste
 			CacheBytes: math.MaxInt64, UnflushedBytes: math.MaxInt64,
 			// These are small, so that a short warm-up brings a partition to where it evicts idempotency records.
 			IdempotencyBytes: 1 << 20, IdempotencyFilterBytes: 1 << 10,
-			Watchdog: &watchdog{now: time.Now}, Observer: o,
+			Watchdog: newWatchdog(), Observer: o,
 		}
 		if configure != nil {
 			configure(&cfg)

@@ -88,10 +88,10 @@ func (a *mixApplication) addFunctionKinds() {
 	a.add("Bulk", a.invoker(a.function("Bulk", (*mixRun).writeInBulk)), committed)
 	a.add("Refuse", a.invoker(a.function("Refuse", (*mixRun).refuse)), errcode.FailedPrecondition)
 	panicking := a.invoker(a.function("Panic", (*mixRun).panicOrRecover))
-	a.add("Panic", panicking, errcode.Internal)
+	a.add("Panic", panicking, errcode.Internal).direct = false // only the general path reports the panic of a handler
 	accept := func(t *rkcyv1.Transaction) { t.Accepted = true }
 	a.add("Accepted", adjusted(combine, accept), committed)
-	a.add("AcceptedPanic", adjusted(panicking, accept), errcode.Internal)
+	a.add("AcceptedPanic", adjusted(panicking, accept), errcode.Internal).direct = false
 	invalidCall := a.invoker(a.function("InvalidCall", (*mixRun).callInvalidly))
 	a.add("InvalidCall", invalidCall, errcode.InvalidArgument, errcode.Unimplemented)
 	invalidText := a.invoker(a.function("InvalidText", (*mixRun).callWithInvalidText))

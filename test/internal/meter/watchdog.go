@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/watch"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -14,59 +15,46 @@ import (
 type watchdog struct {
 	now func() time.Time
 
-	running runningCode
-	calls   uint64
-	active  atomic.Uint64
+	gauge watch.Gauge
 
 	mu          sync.Mutex
 	run         runningHandler
+	runs        uint64
 	runTimedOut atomic.Bool
 }
 
-// runningCode is a call of a handler, or a run of a function.
-type runningCode struct {
-	visit    *rkcyv1.Visit
-	step     *rkcyv1.Step
-	sequence uint64
+// newWatchdog returns a watchdog that has just ticked.
+func newWatchdog() *watchdog {
+	d := &watchdog{now: time.Now}
+	d.gauge.SetHorizon(d.now().Add(2 * time.Second).UnixMilli())
+	return d
 }
 
 func (d *watchdog) BeginRun(v *rkcyv1.Visit, s *rkcyv1.Step) uint64 {
 	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.calls++
-	d.run = runningHandler{id: txn.ID(v.GetTxn().GetId()), function: s.GetFunction(), sequence: d.calls}
+	d.runs++
+	d.run = runningHandler{id: txn.ID(v.GetTxn().GetId()), function: s.GetFunction(), sequence: d.runs}
 	d.runTimedOut.Store(false)
-	return d.calls
+	d.mu.Unlock()
+	return d.runs
 }
 
 func (d *watchdog) EndRun(sequence uint64) {
 	d.mu.Lock()
-	defer d.mu.Unlock()
 	if d.run.sequence == sequence {
 		d.run.sequence = 0
 	}
+	d.mu.Unlock()
 }
 
 func (d *watchdog) TimedOut() bool { return d.runTimedOut.Load() }
 
+func (d *watchdog) Gauge() *watch.Gauge { return &d.gauge }
+
 func (d *watchdog) Now() time.Time { return d.now() }
 
-func (d *watchdog) Begin(v *rkcyv1.Visit, s *rkcyv1.Step) uint64 {
-	d.calls++
-	d.running = runningCode{v, s, d.calls}
-	d.active.Store(d.calls)
-	return d.calls
-}
-
-func (d *watchdog) End(sequence uint64) {
-	ended := d.active.CompareAndSwap(sequence, 0)
-	if !ended {
-		panic("meter: the engine has ended code that was not the last to begin")
-	}
-}
-
 type runningHandler struct {
-	id                     txn.ID
-	concern, key, function string
-	sequence               uint64
+	id       txn.ID
+	function string
+	sequence uint64
 }

@@ -149,15 +149,15 @@ func TestAbsentInstanceIsDroppedUnlessUnflushed(t *testing.T) {
 	c, table := New(math.MaxInt64), newTable()
 	c.Attach(table)
 	table.Load("missing", &rkcyv1.Instance{})
-	table.Write(Handle{}, "deleted", Instance{}, 1, 0)
+	table.Write(Handle{}, "deleted", &rkcyv1.Instance{}, 1, 0)
 	c.DropAbsent()
 	wantKeys(t, c, []*Table{table}, "deleted")
 }
 
 func TestWriteOutOfOrderViolatesInvariant(t *testing.T) {
 	table := newTable()
-	table.Write(Handle{}, "a", InstanceOf(instance(1)), 2, 0)
-	if invariant.Catch(func() { table.Write(Handle{}, "b", InstanceOf(instance(1)), 2, 0) }) == nil {
+	table.Write(Handle{}, "a", instance(1), 2, 0)
+	if invariant.Catch(func() { table.Write(Handle{}, "b", instance(1), 2, 0) }) == nil {
 		t.Error("a sequence number was used twice")
 	}
 }
@@ -168,8 +168,8 @@ func TestViewShowsOnlyCommittedBatches(t *testing.T) {
 	c.Attach(table)
 	v := table.View()
 	table.Load("k", first)
-	table.Write(Handle{}, "k", InstanceOf(second), 1, 1)
-	table.Write(Handle{}, "k", InstanceOf(third), 2, 2)
+	table.Write(Handle{}, "k", second, 1, 1)
+	table.Write(Handle{}, "k", third, 2, 2)
 	if got := v.Lookup("k"); !proto.Equal(got.Value, first) || got.Wait != nil {
 		t.Errorf("a lookup: %v", got)
 	}
@@ -222,11 +222,11 @@ func TestReadWaitsOnlyForEarlierWrites(t *testing.T) {
 	mustWait("the lock")
 	table.RemoveIntent("k", second)
 	mustWait("the lock after another transaction's marker")
-	table.Write(Handle{}, "k", InstanceOf(instance(2)), 1, 1)
+	table.Write(Handle{}, "k", instance(2), 1, 1)
 	table.RemoveIntent("k", first)
 	table.AddIntent("k", second)
 	mustWait("the batch that applies the marker")
-	table.Write(Handle{}, "k", InstanceOf(instance(3)), 2, 2)
+	table.Write(Handle{}, "k", instance(3), 2, 2)
 	table.Commit(1)
 	if got := table.View().Read("k", &b); got.Wait != nil || !proto.Equal(got.Value, instance(2)) {
 		t.Errorf("behind a later lock and a later batch: %+v", got)
@@ -236,7 +236,7 @@ func TestReadWaitsOnlyForEarlierWrites(t *testing.T) {
 func TestFencedOwnerMayWriteBelowAppliedOffset(t *testing.T) {
 	table := newTable()
 	table.Advance(9)
-	if v := invariant.Catch(func() { table.Write(Handle{}, "a", InstanceOf(instance(1)), 2, 0) }); v != nil {
+	if v := invariant.Catch(func() { table.Write(Handle{}, "a", instance(1), 2, 0) }); v != nil {
 		t.Error(v)
 	}
 }

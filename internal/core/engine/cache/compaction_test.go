@@ -11,7 +11,7 @@ func TestCompactionMovesColdRowsOnce(t *testing.T) {
 	table, number := newTable(), uint64(0)
 	write := func(key string) {
 		number++
-		table.Write(Handle{}, key, InstanceOf(instance(number)), number, number)
+		table.Write(Handle{}, key, instance(number), number, number)
 		table.Commit(number)
 		table.Advance(number)
 	}

@@ -22,7 +22,8 @@ const (
 	lruList entryID = iota
 	// absentList has the other unpinned negative entries, which record that an instance does not exist.
 	absentList
-	// unflushedList has the instances with a change that the database lacks, in the order of their last changes.
+	// unflushedList has the instances with a change that the database lacks, in the order of the batches that
+	// have last changed them.
 	unflushedList
 	// lockedList has the other pinned instances.
 	lockedList
@@ -104,8 +105,12 @@ func (s *entries) link(id, list, newer entryID) {
 		return
 	}
 	e, next := s.at(id), s.at(newer)
+	e.list = uint8(list)
+	if next.older == id {
+		return
+	}
 	s.at(e.older).newer, s.at(e.newer).older = e.newer, e.older
-	e.older, e.newer, e.list = next.older, newer, uint8(list)
+	e.older, e.newer = next.older, newer
 	s.at(e.older).newer, next.older = id, id
 }
 

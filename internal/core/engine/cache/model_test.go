@@ -22,6 +22,8 @@ import (
 
 // modelEntry is what a table must know about an instance.
 type modelEntry struct {
+	// place is the last change that has not overwritten one of the same batch.
+	place              uint64
 	current, committed *rkcyv1.Instance
 	// pending lists the uncommitted states with their batches.
 	pending []modelWrite
@@ -86,7 +88,11 @@ func (m *model) use(t *modelTable, key string) {
 		t.changes++
 		e.current, e.change = m.instance(), t.changes
 		e.pending = append(e.pending, modelWrite{m.batch, e.current})
-		t.Write(t.handles[key], key, InstanceOf(e.current), t.changes, m.batch)
+		writes := len(t.writes)
+		t.Write(t.handles[key], key, e.current, t.changes, m.batch)
+		if overwritten := len(t.writes) == writes; !overwritten {
+			e.place = t.changes
+		}
 	case op < 16 && e == nil:
 		e = &modelEntry{current: m.instance()}
 		if e.current.GetVersion() > 0 {
@@ -132,8 +138,11 @@ func (m *model) commit() {
 
 func (m *model) advance(t *modelTable, applied uint64) {
 	t.Advance(applied)
-	for _, e := range slices.SortedFunc(maps.Values(t.entries), func(a, b *modelEntry) int { return int(a.change) - int(b.change) }) {
-		if e.change != 0 && e.change <= applied {
+	for _, e := range slices.SortedFunc(maps.Values(t.entries), func(a, b *modelEntry) int { return int(a.place) - int(b.place) }) {
+		if e.change > applied {
+			return
+		}
+		if e.change != 0 {
 			e.change = 0
 			m.touch(e)
 		}
@@ -278,7 +287,7 @@ func TestViewIsSafeDuringCompaction(t *testing.T) {
 	for batch, number := uint64(1), uint64(0); batch <= batches; batch++ {
 		for _, i := range rand.Perm(keys) {
 			number++
-			table.Write(Handle{}, strconv.Itoa(i), Instance{Value: bytes.Repeat([]byte{byte(batch)}, 50), Version: batch}, number, batch)
+			table.Write(Handle{}, strconv.Itoa(i), &rkcyv1.Instance{Value: bytes.Repeat([]byte{byte(batch)}, 50), Version: batch}, number, batch)
 		}
 		table.Commit(batch)
 		committed.Store(batch)
@@ -296,10 +305,11 @@ func TestGetAndWriteDoNotAllocate(t *testing.T) {
 		keys[i] = fmt.Sprintf("%040d", i)
 		table.Load(keys[i], instance(1))
 	}
+	in := instance(1)
 	perBatch := testing.AllocsPerRun(20, func() {
 		batch := number
 		for _, key := range keys {
-			in, _ := table.Get(key)
+			table.Get(key)
 			number++
 			table.Write(Handle{}, key, in, number, batch)
 		}
@@ -321,7 +331,7 @@ func TestHeapMatchesBytes(t *testing.T) {
 	}
 	const keys = 100_000
 	liveBefore, scannableBefore := heap()
-	table, in := newTable(), InstanceOf(instance(1))
+	table, in := newTable(), instance(1)
 	for n := uint64(1); n < 4*keys; n++ {
 		table.Write(Handle{}, strconv.Itoa(rand.IntN(keys)), in, n, n)
 		table.Commit(n)
