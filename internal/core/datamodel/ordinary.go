@@ -14,7 +14,7 @@ import (
 // out with as few tests as possible. It decides nothing itself: at the first sign of anything else, execute.go continues
 // from the same point.
 
-// Handler implements modelapi.Handled.
+// Handler implements modelapi.Command.
 func (c *Command) Handler() modelapi.Handler {
 	if c.handler == nil || !c.concern.instances.IsGenerated() {
 		return nil

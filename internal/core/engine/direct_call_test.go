@@ -2,8 +2,10 @@ package engine
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -156,6 +158,34 @@ func TestInstancesThatShareAHotRowStayApart(t *testing.T) {
 	for at, n := range want {
 		if got := x.entriesOf(at); len(got) != n {
 			t.Errorf("%s has %d entries, want %d", at, len(got), n)
+		}
+	}
+}
+
+// A wide run finds its entries through hash chains, which must not keep one that has gone back to its hot row.
+func TestWideRunLeavesNoHotRowInItsChains(t *testing.T) {
+	x := newTable(t)
+	var creates, script []string
+	for n := range 3 * maxUnhashed {
+		creates = append(creates, fmt.Sprintf("alpha/w%d create", n))
+		script = append(script, fmt.Sprintf("alpha/w%d Append", n))
+	}
+	x.send(0, creates...)
+	x.rest()
+	run := &x.engines["alpha"].engine.dispatcher.direct.run
+	for range 3 {
+		x.wantStarts(map[Path]int{PathDirect: 1}, func() {
+			x.submitFunc(request{}, func(tx txn.Tx) (proto.Message, error) {
+				for n := range script { // an instance with a timer gets a new entry in its row
+					later := parseLine(tx.ID(), script[n]).At(tx.Now().Add(time.Hour))
+					txn.Call(tx, txn.ScheduleCall("alpha", fmt.Sprint("w", n), "timer", later))
+				}
+				return lines(script...)(tx)
+			})
+		})
+		run.reset()
+		if slices.ContainsFunc(run.buckets, func(e *entry) bool { return e != nil }) {
+			t.Fatal("a chain has outlived its run")
 		}
 	}
 }

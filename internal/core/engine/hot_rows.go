@@ -105,7 +105,10 @@ func (h *hotRows) fill(row *hotRow, e *entry) {
 		work.Decoded, work.AllKnown = e.Decoded, e.AllKnown
 	}
 	row.concern = e.first.Concern
-	row.entry = entry{key: e.key, keyHash: e.keyHash, hotRow: row, part: e.part, write: true, cached: e.cached, Copy: work}
+	row.entry = entry{
+		key: e.key, keyHash: e.keyHash, hotRow: row, part: e.part, write: true, cached: e.cached, Copy: work,
+		hash: e.hash, // rows.reset still needs it to unlink the entry
+	}
 }
 
 // isKept reports whether e is the memory of a hot row.
