@@ -82,7 +82,7 @@ func (o *owner) Send(_ context.Context, _ string, _ int32, _, value []byte) erro
 		if result = run.Result; run.Err != nil {
 			out.Error = txnstate.ErrorToProto(run.Err)
 		}
-	} else if err := o.Call(call, nil); err != nil {
+	} else if err := o.Call(call); err != nil {
 		out.Error = txnstate.ErrorToProto(txn.AsError(err))
 	} else {
 		result = call.GetResult()
