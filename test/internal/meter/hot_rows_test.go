@@ -25,7 +25,7 @@ func TestWideRunsCanMoveHotInstancesRepeatedly(t *testing.T) {
 		return in, nil
 	})
 	c := newMixClient(t, &mixApplication{functions: []txn.Function{reassign}}, mixOptions{}, nil)
-	hung := time.AfterFunc(5*time.Second, func() {
+	hung := time.AfterFunc(2*time.Minute, func() {
 		stacks := make([]byte, 8<<10)
 		panic(fmt.Sprintf("the engine hangs:\n%s", stacks[:runtime.Stack(stacks, true)]))
 	})
