@@ -150,10 +150,11 @@ func Catalogue() []Metric {
 		{"rkcy.worker.busy", counter, "s", processor, nil,
 			"Time that the workers spent running transactions. A rate near 1 per worker means that they are saturated."},
 		{"rkcy.transactions.started", counter, "{transaction}", processor, labels(LabelPath),
-			"Requests that have reached a worker. The path `direct` means that one has ended in a direct run, the fastest " +
-				"way. Otherwise it is the reason: `remote`, `uncached` or `locked` (an instance), `known_key` (a retry, or a " +
-				"key that needs a lookup), `busy` (a limit, or earlier work), `unusual`, `skipped` (most recent ones of its " +
-				"function gave up), `saga`, `scheduled` or `log_routing`."},
+			"Requests that have reached a worker, including the platform's own, but not the calls of timers. The path `direct` " +
+				"means that one has ended in a direct run, the fastest way. Otherwise it is the reason: `remote`, `uncached` or " +
+				"`locked` (an instance), `known_key` (a retry, or a key that needs a lookup), `busy` (a limit, a deadline or a " +
+				"cancellation), `unusual` (a panic, an invalid call, or a transaction near its size limit), `skipped` (most recent " +
+				"ones of its function gave up), `saga`, `scheduled` (it has a start time) or `log_routing`."},
 		{"rkcy.visits", counter, "{visit}", processor, nil, "Visits of transactions to instances."},
 		{"rkcy.visits.local", counter, "{visit}", processor, nil,
 			"Visits that ran in the same worker as the previous visit, without a message."},

@@ -16,7 +16,8 @@ const (
 	PathKnownKey
 	// PathBusy means that a limit, a deadline, a cancellation, a crash or earlier work has to be considered.
 	PathBusy
-	// PathUnusual means that it calls something that this program lacks, or is accepted work that needs another attempt.
+	// PathUnusual means that a call is invalid, a handler has panicked, it is near its size limit, or it is accepted work
+	// that needs another attempt.
 	PathUnusual
 	// PathSkipped means that most recent requests of its kind have given up.
 	PathSkipped
