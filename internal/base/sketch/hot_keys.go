@@ -63,7 +63,7 @@ func (s *HotKeys) AddHashed(k Key, hash uint64) int {
 }
 
 func isSameMemory(a, b string) bool {
-	return unsafe.StringData(a) == unsafe.StringData(b) && len(a) == len(b)
+	return unsafe.StringData(a) == unsafe.StringData(b) && len(a) == len(b) //nolint:gosec // only compares addresses
 }
 
 func (s *HotKeys) add(k Key, hash uint64) int {

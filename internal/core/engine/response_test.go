@@ -80,7 +80,8 @@ func TestOutlineKeepsEachFieldOfACall(t *testing.T) {
 	}
 	for size := maxBriefText - 2; size < 2*maxBriefText; size++ {
 		result := &rkcyv1.StepResult{Version: math.MaxUint64}
-		calls = append(calls, &rkcyv1.Step{Concern: "c", Key: strings.Repeat("k", size), Command: "c", Access: -1, Trusted: true, Result: result})
+		key := strings.Repeat("k", size)
+		calls = append(calls, &rkcyv1.Step{Concern: "c", Key: key, Command: "c", Access: -1, Trusted: true, Result: result})
 	}
 	want := proto.CloneOf(&rkcyv1.StepList{Steps: calls})
 	for _, s := range want.Steps {

@@ -54,8 +54,9 @@ func (o *owner) admits() bool {
 		return true
 	case ended:
 		panic(errEnded)
+	default:
+		panic(errNested)
 	}
-	panic(errNested)
 }
 
 func errShared() *txn.Error {

@@ -287,7 +287,8 @@ func TestViewIsSafeDuringCompaction(t *testing.T) {
 	for batch, number := uint64(1), uint64(0); batch <= batches; batch++ {
 		for _, i := range rand.Perm(keys) {
 			number++
-			table.Write(Handle{}, strconv.Itoa(i), &rkcyv1.Instance{Value: bytes.Repeat([]byte{byte(batch)}, 50), Version: batch}, number, batch)
+			instance := &rkcyv1.Instance{Value: bytes.Repeat([]byte{byte(batch)}, 50), Version: batch}
+			table.Write(Handle{}, strconv.Itoa(i), instance, number, batch)
 		}
 		table.Commit(batch)
 		committed.Store(batch)
