@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"slices"
 	"unicode/utf8"
 	"unsafe"
@@ -114,7 +115,7 @@ func (d *directRun) obstacle(out *txnfunc.Outcome) Path {
 			return PathBusy
 		}
 	case out.State == txnfunc.Suspended:
-		return d.blockedBy
+		return cmp.Or(d.blockedBy, PathUnusual)
 	case slices.ContainsFunc(d.v.Steps, mayBeInvalid): // the general path refuses such a call before it records it
 		return PathUnusual
 	case out.State == txnfunc.Invalid && d.v.Txn.Accepted && d.interrupted != timedOut:

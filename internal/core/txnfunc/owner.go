@@ -6,6 +6,7 @@ import (
 
 	"github.com/petermattis/goid"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -24,6 +25,8 @@ type owner struct {
 	// goroutine identifies the goroutine that runs the function. Only that goroutine accesses state.
 	goroutine int64
 	state     ownerState
+	// refused counts the uses of the Tx in the state inPlainCall. Any of them voids the run.
+	refused int
 	// shared is set once another goroutine has used the Tx.
 	shared atomic.Bool
 }
@@ -36,6 +39,7 @@ const (
 	inFunction ownerState = iota
 	// nested means that Host.Call or a condition runs.
 	nested
+	// inPlainCall means that DirectHost.CallPlain runs, or that a panic or runtime.Goexit has ended it.
 	inPlainCall
 	ended
 )
@@ -52,6 +56,14 @@ func (o *owner) admits() bool {
 	switch o.state {
 	case inFunction:
 		return true
+	case inPlainCall:
+		// This may be a defer statement of the function, which is not to blame, and should get to its end. If it is a
+		// handler, the general path finds that out.
+		o.refused++
+		if o.refused > txnlimit.MaxSteps { // ends a loop that ignores the errors
+			panic(errNested)
+		}
+		return false
 	case ended:
 		panic(errEnded)
 	default:
