@@ -113,9 +113,9 @@ var rules = []struct {
 		},
 	},
 	{
-		name: "in the engine only the cache has a mutex",
+		name: "in the engine only what other goroutines read has a mutex",
 		forbids: func(p pkg, path string) bool {
-			return isKernel(p) && path == "sync" && p.name() != "internal/core/engine/cache"
+			return isKernel(p) && path == "sync" && !within(p.name(), "internal/core/engine/cache", "internal/core/engine/watch")
 		},
 		violations: [][2]string{{"internal/core/engine", "sync"}},
 	},

@@ -183,6 +183,7 @@ var bounds = map[string]*regexp.Regexp{
 	telemetry.LabelSeverity:  regexp.MustCompile(`^(critical|error|warning|info)$`),
 	telemetry.LabelSource:    regexp.MustCompile(`^wages$`),
 	telemetry.LabelCause:     regexp.MustCompile(`^(backlog|full|timeout)$`),
+	telemetry.LabelPath:      regexp.MustCompile(`^[a-z_]+$`),
 	telemetry.LabelReason:    regexp.MustCompile(`^[a-z_]+$`),
 }
 

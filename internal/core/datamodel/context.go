@@ -20,20 +20,28 @@ func (s *Concern) Context(v *rkcyv1.Visit, key string, config any) concern.Conte
 	return concern.Context(in.For(&s.Definition.Name, key))
 }
 
-// contextOf returns the context for the handler of a call. What that publishes goes to call.Inputs.Published, which is empty.
+// contextOf returns the context for the handler of a call. What that publishes goes to the field Published of inputsOf.
 func (s *Concern) contextOf(call *modelapi.Call) concern.Context {
-	if call.Inputs == nil || call.Inputs.Published != nil {
-		renewInputs(call)
+	in := inputsOf(call)
+	if in == nil || in.Published != nil {
+		in = renewInputs(call)
 	}
-	return concern.Context(call.Inputs.For(&s.Definition.Name, call.Step.Key))
+	return concern.Context(in.For(&s.Definition.Name, call.Step.Key))
+}
+
+// inputsOf returns the inputs of the last handler in the run of a call, or nil if there was none.
+func inputsOf(call *modelapi.Call) *handlerctx.RunInputs {
+	in, _ := call.Inputs.(*handlerctx.RunInputs)
+	return in
 }
 
 var runInputsType = wire.NewType()
 
-func renewInputs(call *modelapi.Call) {
+func renewInputs(call *modelapi.Call) *handlerctx.RunInputs {
 	in := wire.New[handlerctx.RunInputs](call.Scratch.Heap(), runInputsType)
 	in.Events, call.Inputs = &in.Published, in
 	setInputs(&in.Inputs, call.Visit, call.Config)
+	return in
 }
 
 // setInputs fills in empty inputs.

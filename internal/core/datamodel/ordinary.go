@@ -34,11 +34,12 @@ func (c *Command) Handle(call *modelapi.Call, out *modelapi.Effect) (encoded []b
 		return nil, c.executeAnew(call, out)
 	}
 	payload := call.Payload.CopyWire(call.Scratch.Heap(), false)
-	if call.Inputs == nil || call.Inputs.Published != nil { // this is contextOf, which is too large to be inlined
-		renewInputs(call)
+	in := inputsOf(call)
+	if in == nil || in.Published != nil { // this is contextOf, which is too large to be inlined
+		in = renewInputs(call)
 	}
-	result, err := c.handler(concern.Context(call.Inputs.For(&s.Definition.Name, call.Step.Key)), w.Decoded, payload)
-	if err != nil || s.inspects || call.Inputs.Published != nil || !c.opaqueResult && result != w.Decoded {
+	result, err := c.handler(concern.Context(in.For(&s.Definition.Name, call.Step.Key)), w.Decoded, payload)
+	if err != nil || s.inspects || in.Published != nil || !c.opaqueResult && result != w.Decoded {
 		return nil, c.finishHandler(call, result, err, out)
 	}
 	if call.Visit.Txn.Guarded && !call.Step.Trusted && s.checkAfter(call, w.Decoded).stops() {

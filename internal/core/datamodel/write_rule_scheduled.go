@@ -140,5 +140,5 @@ func (s *Concern) isNoLongerNeeded(c *Command, call *modelapi.Call) bool {
 		return false
 	}
 	after, _, err := s.call(call, c, codec.Clone(before), call.Step.GetPayload())
-	return err == nil && after != nil && len(call.Inputs.Published) == 0 && codec.Equal(before, after)
+	return err == nil && after != nil && len(inputsOf(call).Published) == 0 && codec.Equal(before, after)
 }
