@@ -351,19 +351,3 @@ func (d *deployment) warm(ctx context.Context, duration time.Duration, c call) e
 	}
 	return d.audit(ctx)
 }
-
-// picker chooses two distinct numbers below n.
-type picker func(rnd *rand.Rand, n int) (a, b int)
-
-// zipf returns a number below n. Number k has a probability proportional to (k+1)^-1.5, so 0 has about 39%.
-func zipf(rnd *rand.Rand, n int) int {
-	return int(rand.NewZipf(rnd, 1.5, 1, uint64(n-1)).Uint64())
-}
-
-func bothSidesZipf(rnd *rand.Rand, n int) (a, b int) {
-	for a = zipf(rnd, n); ; {
-		if b = zipf(rnd, n); b != a {
-			return a, b
-		}
-	}
-}
