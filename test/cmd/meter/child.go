@@ -5,8 +5,6 @@ import (
 	"os"
 	"runtime"
 	"runtime/debug"
-
-	"github.com/rocketcycle/rocketcycle/test/internal/meter"
 )
 
 // childFlag names the flag that selects runChild.
@@ -33,19 +31,16 @@ func runChild(name string) error {
 		return err
 	}
 	var before, after runtime.MemStats
-	transactions, err := meter.Run(d.New(), meter.Hooks{
-		Begin: func() {
-			// A collection would add its cost to whichever run happens to reach the next one.
-			runtime.GC()
-			debug.SetGCPercent(-1)
-			runtime.ReadMemStats(&before)
-			requestOfValgrind(&[6]uint64{startInstrumentation})
-		},
-		End: func() {
-			requestOfValgrind(&[6]uint64{dumpStats})
-			requestOfValgrind(&[6]uint64{stopInstrumentation})
-			runtime.ReadMemStats(&after)
-		},
+	transactions, err := d.Run(func() {
+		// A collection would add its cost to whichever run happens to reach the next one.
+		runtime.GC()
+		debug.SetGCPercent(-1)
+		runtime.ReadMemStats(&before)
+		requestOfValgrind(&[6]uint64{startInstrumentation})
+	}, func() {
+		requestOfValgrind(&[6]uint64{dumpStats})
+		requestOfValgrind(&[6]uint64{stopInstrumentation})
+		runtime.ReadMemStats(&after)
 	})
 	if err != nil {
 		return err

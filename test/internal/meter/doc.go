@@ -4,5 +4,6 @@
 // goroutines, brokers or databases. "make meter" can therefore count the instructions of a run (see test/cmd/meter), and
 // a test can compare the Records of two runs whose engines are configured differently.
 //
-// A run leaves out the edge's own work, budgets, histograms, checkpoints, the eviction of rows, and the real router.
+// A run leaves out budgets, histograms, checkpoints, the eviction of rows, and the real router. The edge and the storage
+// worker have workloads of their own; see Stages.
 package meter
