@@ -2,7 +2,6 @@ package codec
 
 import (
 	"encoding/binary"
-	"slices"
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
@@ -75,58 +74,4 @@ func (w *Writer) End(start int) { w.Bytes = EndField(w.Bytes, start) }
 
 func (w *Writer) tag(field protowire.Number, typ protowire.Type) []byte {
 	return binary.AppendUvarint(w.Bytes, protowire.EncodeTag(field, typ))
-}
-
-// Reader iterates over the fields of an encoded message, without copying them.
-type Reader struct {
-	// Rest is the part of the message that has not been read.
-	Rest []byte
-	// Err is set if the message is malformed.
-	Err error
-
-	// Field is the number of the current field.
-	Field protowire.Number
-	// Data is its value if it is length-delimited, and nil otherwise.
-	Data []byte
-	// Number is its value if it is a varint, and 0 otherwise.
-	Number uint64
-}
-
-// Next advances to the next field. It returns false at the end, and at an error.
-func (r *Reader) Next() bool {
-	if len(r.Rest) == 0 {
-		return false
-	}
-	// In most fields, the tag is one byte, and so is the length or the number. Field number 0 is invalid.
-	if b := r.Rest; len(b) >= 2 && b[0]|b[1] < 0x80 && b[0]>>3 != 0 {
-		r.Field = protowire.Number(b[0] >> 3)
-		switch typ, end := protowire.Type(b[0]&7), 2+int(b[1]); {
-		case typ == protowire.VarintType:
-			r.Data, r.Number, r.Rest = nil, uint64(b[1]), b[2:]
-			return true
-		case typ == protowire.BytesType && end <= len(b):
-			r.Data, r.Number, r.Rest = b[2:end:end], 0, b[end:]
-			return true
-		}
-	}
-	field, typ, n := protowire.ConsumeTag(r.Rest)
-	r.Field, r.Data, r.Number = field, nil, 0
-	if n > 0 {
-		r.Rest = r.Rest[n:]
-		switch typ {
-		case protowire.BytesType:
-			r.Data, n = protowire.ConsumeBytes(r.Rest)
-			r.Data = slices.Clip(r.Data) // an append must not overwrite the next field
-		case protowire.VarintType:
-			r.Number, n = protowire.ConsumeVarint(r.Rest)
-		default:
-			n = protowire.ConsumeFieldValue(field, typ, r.Rest)
-		}
-	}
-	if n < 0 {
-		r.Rest, r.Err = nil, protowire.ParseError(n)
-		return false
-	}
-	r.Rest = r.Rest[n:]
-	return true
 }

@@ -4,12 +4,8 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 
-	"google.golang.org/protobuf/encoding/protowire"
-
-	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
@@ -19,6 +15,8 @@ import (
 
 // ErrInvalidChange is wrapped by the error for a storage record that cannot be decoded.
 var ErrInvalidChange = errors.New("not a valid change")
+
+var errIncomplete = errors.New("it lacks a key or a sequence number")
 
 // maxReused is the number of instances above which the memory of a cut is not kept for the next one.
 const maxReused = 1 << 16
@@ -44,12 +42,10 @@ type Collector struct {
 	end uint64
 	// err is the result of Err.
 	err error
-	// selections summarizes the changes of each instance in the current cut, and selected has their indexes.
+	// selections summarizes the changes of each instance in the current cut; see feed.selected.
 	selections []selection
-	selected   map[instance]int
-	// scratch and scratchAfter are the messages that Collector.peek reuses.
-	scratch      rkcyv1.Change
-	scratchAfter rkcyv1.Instance
+	// current is the last result of Collector.feed.
+	current *feed
 	// pending holds the last Pending record of each transaction in the current cut, by transaction ID.
 	pending map[string]entry
 	// unresolved is the result of Frontier.Unresolved for the current cut.
@@ -71,12 +67,12 @@ type Collector struct {
 	overflowed                   bool
 }
 
-type instance struct{ concern, key string }
-
 // feed is the state of one storage partition.
 type feed struct {
 	partition storageapi.Partition
-	order     logrecord.Sequence
+	// selected maps keys to indexes in Collector.selections. All feeds of a Concern share it.
+	selected *map[string]int
+	order    logrecord.Sequence
 	// read is the position after the last record that Add has consumed.
 	read storageapi.AppliedOffset
 	// gap is true if the next change is missing although later ones have arrived.
@@ -115,133 +111,11 @@ func (f *feed) takeChanges() []*rkcyv1.Change {
 	return changes
 }
 
-// selection summarizes the changes of one instance in a cut. They can arrive in any order, because each
-// generation has its own partition.
-type selection struct {
-	// last is the last change.
-	last entry
-	// first is the place of the first change that the database lacks, or zero if it has all of them. origin is the
-	// origin of that change.
-	first  place
-	origin rkcyv1.Origin
-	// interrupted is true if a change that the database lacks has deleted or replaced the instance.
-	interrupted bool
-	// repeated lists the creations that another creation follows without a deletion between them. That happens when
-	// the key of an insert-only table is reused, and each of them is a row.
-	repeated []entry
-}
-
-// add adds a change. applied is true if the database has it.
-func (s *selection) add(e entry, applied bool) {
-	earlier := e // becomes the one of e and s.last that is overwritten
-	if s.last.feed == nil || e.follows(s.last.place) {
-		earlier, s.last = s.last, e
-	}
-	if earlier.creates() && s.last.creates() {
-		s.repeated = append(s.repeated, earlier)
-	}
-	// The origin tells the database what has become of the row that it has, so the changes behind that row do not count.
-	if !applied {
-		if s.first.feed == nil || s.first.follows(e.place) {
-			s.first, s.origin = e.place, e.origin
-		}
-		s.interrupted = s.interrupted || e.interrupts
-	}
-	if s.interrupted { // a deletion may separate the creations, and the table then has one row per key
-		s.repeated = nil
-	}
-}
-
-// place is the place of a change in the log.
-type place struct {
-	feed   *feed
-	number uint64
-}
-
-// follows reports whether the change at p was committed after another change of the same instance.
-func (p place) follows(other place) bool {
-	return cmp.Or(cmp.Compare(p.feed.partition.Generation, other.feed.partition.Generation), cmp.Compare(p.number, other.number)) > 0
-}
-
-// entry is a storage record. A later change often overwrites the change of an instance before the cut ends, so that
-// stays serialized until then.
-type entry struct {
-	place
-	// before is the partition's read position just before this change. While the change is left for a later
-	// cut, the applied offset must not pass this position, so that a restart reads the change again.
-	before storageapi.AppliedOffset
-	raw    []byte
-	// change is the decoded record, or nil if decoding has been put off.
-	change *rkcyv1.Change
-	// copied is true if a repartitioning has copied the record from the previous generation.
-	copied bool
-
-	// The remaining fields are taken from the change.
-
-	key        string // its logrecord.Subject, so a scheduled call is selected like an instance
-	cutNumber  uint64
-	origin     rkcyv1.Origin
-	interrupts bool
-}
-
-func (e *entry) creates() bool { return e.origin == rkcyv1.Origin_ORIGIN_CREATED }
-
-// decode returns the change of an entry.
-func (e *entry) decode() *rkcyv1.Change {
-	if e.change != nil {
-		return e.change
-	}
-	both := &struct {
-		change rkcyv1.Change
-		after  rkcyv1.Instance
-	}{}
-	both.change.After = &both.after
-	_ = codec.MergeUntrusted(e.raw, &both.change) // it has succeeded in Collector.peek
-	return &both.change
-}
-
-// peek decodes the change of an instance into a message that is valid until the next call. It returns nil for any other
-// record.
-func (c *Collector) peek(raw []byte) *rkcyv1.Change {
-	const keyTag = 1<<3 | byte(protowire.BytesType)
-	c.scratchAfter = rkcyv1.Instance{Value: c.scratchAfter.Value[:0]}
-	c.scratch = rkcyv1.Change{After: &c.scratchAfter, TxnId: c.scratch.TxnId[:0]}
-	if len(raw) == 0 || raw[0] != keyTag { // the change of an instance begins with its key
-		return nil
-	}
-	valid := codec.MergeUntrusted(raw, &c.scratch) == nil // if not, the caller decodes it again for the error
-	if !valid || c.scratch.GetOutcomes() != nil || c.scratch.GetPending() != nil {
-		return nil
-	}
-	return &c.scratch
-}
-
-// supersedes reports whether e is a later Pending record than other, which belongs to the same
-// transaction. The records may come from different partitions, so they are ordered by the transaction's
-// progress: by attempt, then by visit, then by whether the visit waits for a timer or is stuck. A
-// tombstone comes last. Records with equal progress share a partition, and are ordered by the log.
-func (e *entry) supersedes(other *entry) bool {
-	progress := func(e *entry) []uint32 {
-		switch next := e.change.GetPending().GetNext(); {
-		case next == nil:
-			return []uint32{math.MaxUint32, math.MaxUint32}
-		case next.GetDueMs() > 0 || next.GetStuck():
-			return []uint32{next.GetVisit().GetAttempt(), next.GetVisit().GetVisit(), 1}
-		default:
-			return []uint32{next.GetVisit().GetAttempt(), next.GetVisit().GetVisit(), 0}
-		}
-	}
-	order := slices.Compare(progress(e), progress(other))
-	return order > 0 || order == 0 && e.follows(other.place)
-}
-
-func (e *entry) instance() instance { return instance{e.feed.partition.Concern, e.key} }
-
 // NewCollector returns a Collector that resumes at the cut number and the applied offsets of a
 // database. It overflows if it has to postpone more than maxPostponed bytes of changes.
 func NewCollector(from storageapi.Position, maxPostponed int) *Collector {
 	c := &Collector{
-		feeds: map[storageapi.Partition]*feed{}, selected: map[instance]int{}, pending: map[string]entry{}, torn: map[Attempt]bool{},
+		feeds: map[storageapi.Partition]*feed{}, pending: map[string]entry{}, torn: map[Attempt]bool{},
 		first: from.CutNumber, maxPostponed: maxPostponed,
 	}
 	for p, at := range from.Applied {
@@ -258,13 +132,20 @@ func NewCollector(from storageapi.Position, maxPostponed int) *Collector {
 }
 
 func (c *Collector) feed(p storageapi.Partition) *feed {
+	if c.current != nil && c.current.partition == p {
+		return c.current
+	}
 	f := c.feeds[p]
 	if f == nil {
-		f = &feed{partition: p}
+		f = &feed{partition: p, selected: &map[string]int{}}
+		if i := slices.IndexFunc(c.sorted, func(other *feed) bool { return other.partition.Concern == p.Concern }); i >= 0 {
+			f.selected = c.sorted[i].selected
+		}
 		f.order.Begin(0)
 		c.feeds[p], c.sorted = f, append(c.sorted, f)
 		slices.SortFunc(c.sorted, func(a, b *feed) int { return a.partition.Compare(b.partition) })
 	}
+	c.current = f
 	return f
 }
 
@@ -302,24 +183,16 @@ func (c *Collector) Add(p storageapi.Partition, r *logrecord.Record) (bool, erro
 		return false, nil
 	}
 	e := entry{place: place{f, r.Sequence}, before: f.read, raw: r.Value, copied: r.IsCopy()}
-	var err error
-	change := c.peek(r.Value)
-	if change == nil {
-		change, err = logrecord.DecodeChange(r.Value)
-		e.change = change
-	}
-	empty := change.GetKey() == "" && change.GetOutcomes() == nil && change.GetPending() == nil
-	if err == nil && (r.Sequence == 0 || empty) {
-		err = errors.New("it lacks a key or a sequence number")
+	err := e.read()
+	if err == nil && r.Sequence == 0 {
+		err = errIncomplete
 	}
 	if err != nil { // only processors write to this topic, so skipping the record could lose a change
 		return false, fmt.Errorf("storage record at %s[%d]@%d is %w: %w", r.Topic, r.Partition, r.Offset, ErrInvalidChange, err)
 	}
-	e.key, e.cutNumber = logrecord.Subject(change), change.GetCutNumber()
-	e.origin, e.interrupts = change.GetOrigin(), logrecord.Interrupts(change)
 	f.order, f.read, f.gap = order, storageapi.AppliedOffset{Next: r.Next(), Number: r.Sequence}, false
 	if e.number <= f.limit {
-		c.classify(e)
+		c.classify(&e)
 	} else { // no report has counted it yet
 		f.queue, c.bytes = append(f.queue, e), c.bytes+len(e.raw)
 	}
@@ -347,9 +220,9 @@ func (c *Collector) Begin(at *Frontier) {
 		postponed := f.postponed
 		f.postponed = nil
 		for _, candidates := range [...][]entry{postponed, f.queue[:n]} {
-			for _, e := range candidates {
-				c.bytes -= len(e.raw)
-				c.classify(e)
+			for i := range candidates {
+				c.bytes -= len(candidates[i].raw)
+				c.classify(&candidates[i])
 			}
 		}
 		f.queue = slices.Delete(f.queue, 0, n)
@@ -358,7 +231,7 @@ func (c *Collector) Begin(at *Frontier) {
 
 // classify adds a change to the current cut, or postpones it if its cut number is too late for that cut. The
 // change's sequence number must not be above e.feed.limit.
-func (c *Collector) classify(e entry) {
+func (c *Collector) classify(e *entry) {
 	f := e.feed
 	switch {
 	case e.cutNumber >= c.end:
@@ -369,7 +242,7 @@ func (c *Collector) classify(e entry) {
 		// After an overflow, keep only the partition's first postponed change, which determines its applied
 		// offset.
 		if !c.overflowed || len(f.postponed) == 0 {
-			f.postponed = append(f.postponed, e)
+			f.postponed = append(f.postponed, *e)
 			c.bytes, c.postponedBytes = c.bytes+len(e.raw), c.postponedBytes+len(e.raw)
 		}
 		return
@@ -381,32 +254,28 @@ func (c *Collector) classify(e entry) {
 		// transaction that has ended.
 		id := string(e.change.GetPending().GetTxnId())
 		if last, known := c.pending[id]; e.cutNumber >= c.first && (!known || e.supersedes(&last)) {
-			c.pending[id] = e
+			c.pending[id] = *e
 		}
 	case e.copied:
 		// The original is in this cut or an earlier one, and writing a change twice is not harmless in an insert-only or shared
 		// table. The copy has only held back the applied offset, so that processors keep the instance in memory.
 	default:
-		i, known := c.selected[e.instance()]
+		i, known := (*f.selected)[e.key]
 		if !known {
 			i, c.selections = len(c.selections), append(c.selections, selection{})
-			c.selected[e.instance()] = i
+			(*f.selected)[e.key] = i
 		}
 		c.selections[i].add(e, c.hasApplied(e))
 	}
 	c.cutBytes += len(e.raw)
 	if len(c.unresolved) > 0 {
-		change := e.change
-		if change == nil {
-			change = c.peek(e.raw)
-		}
-		c.checkResolved(change)
+		c.checkResolved(e.decode())
 	}
 }
 
 // hasApplied reports whether the database had a change when the Collector was created. The cut number alone
 // does not show that, because resolving a lock can commit a change in a past cut number.
-func (c *Collector) hasApplied(e entry) bool {
+func (c *Collector) hasApplied(e *entry) bool {
 	return e.cutNumber < c.first && e.number <= e.feed.reported
 }
 
@@ -438,14 +307,16 @@ func (c *Collector) Finish() (batches []storageapi.Batch, applied map[storageapi
 	for i := range c.selections {
 		s := &c.selections[i]
 		// The instance's changes were only read again because of a postponed change before them.
-		if c.hasApplied(s.last) {
+		if c.hasApplied(&s.last) {
 			continue
 		}
 		last := s.last.decode()
 		last.Origin = logrecord.CombinedOrigin(s.origin, s.interrupted)
 		s.last.feed.put(s.last.number, last)
-		for _, e := range slices.DeleteFunc(s.repeated, c.hasApplied) {
-			e.feed.put(e.number, e.decode())
+		for _, e := range s.repeated {
+			if !c.hasApplied(&e) {
+				e.feed.put(e.number, e.decode())
+			}
 		}
 	}
 	applied = map[storageapi.Partition]storageapi.AppliedOffset{}
@@ -478,13 +349,24 @@ func (c *Collector) Finish() (batches []storageapi.Batch, applied map[storageapi
 			f.applied, applied[f.partition] = at, at
 		}
 	}
-	clear(c.selected)
-	clear(c.selections)
-	c.selections, c.pending = c.selections[:0], map[string]entry{}
-	if cap(c.selections) > maxReused {
-		c.selections, c.selected = nil, map[instance]int{}
-	}
+	c.forgetSelections()
+	c.pending = map[string]entry{}
 	return batches, applied
+}
+
+func (c *Collector) forgetSelections() {
+	clear(c.selections)
+	c.selections = c.selections[:0]
+	keep := cap(c.selections) <= maxReused
+	if !keep {
+		c.selections = nil
+	}
+	for _, f := range c.sorted {
+		clear(*f.selected)
+		if !keep {
+			*f.selected = map[string]int{}
+		}
+	}
 }
 
 // dropSuperseded drops each postponed change for which the current cut contains a later change of the same
@@ -495,7 +377,7 @@ func (c *Collector) dropSuperseded(f *feed) {
 		return
 	}
 	f.postponed = slices.DeleteFunc(f.postponed, func(e entry) bool {
-		if i, known := c.selected[e.instance()]; !known || !c.selections[i].last.follows(e.place) {
+		if i, known := (*f.selected)[e.key]; !known || !c.selections[i].last.follows(e.place) {
 			return false
 		}
 		c.bytes -= len(e.raw)

@@ -2,11 +2,13 @@ package logrecord
 
 import (
 	"bytes"
-	"errors"
 	"slices"
 	"time"
 
 	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 )
 
 // An aggregated record (rkcy.v1.AggregatedRecord) is one log record that contains several others.
@@ -27,12 +29,12 @@ const (
 
 // Field numbers of rkcy.v1.AggregatedRecord, InnerRecord and RecordHeader.
 const (
-	fieldRecords = protowire.Number(15)
-	fieldKey     = protowire.Number(1)
-	fieldValue   = protowire.Number(2)
-	fieldHeaders = protowire.Number(3)
-	fieldNumber  = protowire.Number(4)
-	fieldTime    = protowire.Number(5)
+	fieldRecords = 15
+	fieldKey     = 1
+	fieldValue   = 2
+	fieldHeaders = 3
+	fieldNumber  = 4
+	fieldTime    = 5
 )
 
 func canAggregate(r *Record) bool { return r.Value != nil && r.Size() <= MaxAggregateBytes/2 }
@@ -61,97 +63,78 @@ func (l *load) add(r *Record) bool {
 
 // appendInner appends r to the value of an aggregated record.
 func appendInner(aggregate []byte, r *Record) []byte {
-	aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldRecords, protowire.BytesType), uint64(sizeInner(r)))
-	aggregate = appendBytes(appendBytes(aggregate, fieldKey, r.Key), fieldValue, r.Value)
+	size := sizeInner(r)
+	aggregate, c := codec.Reserve(aggregate, 0, sizeBytes(size))
+	c = putBytes(putBytes(c.Length(fieldRecords, size), fieldKey, wire.View(r.Key)), fieldValue, wire.View(r.Value))
 	for _, h := range r.Headers {
-		aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldHeaders, protowire.BytesType),
-			uint64(sizeHeader(h)))
-		aggregate = appendBytes(appendBytes(aggregate, fieldKey, []byte(h.Key)), fieldValue, h.Value)
+		c = putBytes(putBytes(c.Length(fieldHeaders, sizeHeader(h)), fieldKey, h.Key), fieldValue, wire.View(h.Value))
 	}
 	if r.Sequence != 0 {
-		aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldNumber, protowire.VarintType), r.Sequence)
-		aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldTime, protowire.VarintType),
-			uint64(r.CreateTimeMs))
+		c = c.Number(fieldNumber, r.Sequence).Number(fieldTime, uint64(r.CreateTimeMs))
 	}
-	return aggregate
+	return c.UpTo(aggregate)
 }
 
 func sizeInner(r *Record) int {
-	size := sizeBytes(fieldKey, len(r.Key)) + sizeBytes(fieldValue, len(r.Value))
+	size := sizeBytes(len(r.Key)) + sizeBytes(len(r.Value))
 	for _, h := range r.Headers {
-		size += sizeBytes(fieldHeaders, sizeHeader(h))
+		size += sizeBytes(sizeHeader(h))
 	}
 	if r.Sequence != 0 {
-		size += 2 + protowire.SizeVarint(r.Sequence) + protowire.SizeVarint(uint64(r.CreateTimeMs))
+		size += sizeNumber(r.Sequence) + sizeNumber(uint64(r.CreateTimeMs))
 	}
 	return size
 }
 
 func sizeHeader(h Header) int {
-	return sizeBytes(fieldKey, len(h.Key)) + sizeBytes(fieldValue, len(h.Value))
+	return sizeBytes(len(h.Key)) + sizeBytes(len(h.Value))
 }
 
-func sizeBytes(field protowire.Number, n int) int {
-	return protowire.SizeTag(field) + protowire.SizeBytes(n)
-}
+// sizeBytes returns the size of a field with a value of n bytes. All tags take one byte.
+func sizeBytes(n int) int { return 1 + protowire.SizeBytes(n) }
 
-func appendBytes(to []byte, field protowire.Number, value []byte) []byte {
-	return protowire.AppendBytes(protowire.AppendTag(to, field, protowire.BytesType), value)
-}
-
-var errMalformed = errors.New("malformed aggregated record")
-
-// fields calls fn for each field of a serialized message. For the two varint fields, fieldNumber
-// and fieldTime, the value passed to fn starts with the undecoded varint.
-func fields(raw []byte, fn func(field protowire.Number, value []byte) error) error {
-	for len(raw) > 0 {
-		field, kind, n := protowire.ConsumeTag(raw)
-		var value []byte
-		m, numeric := -1, field == fieldNumber || field == fieldTime
-		switch {
-		case n < 0:
-		case kind == protowire.BytesType && !numeric:
-			value, m = protowire.ConsumeBytes(raw[n:])
-		case kind == protowire.VarintType && numeric:
-			_, m = protowire.ConsumeVarint(raw[n:])
-			value = raw[n:]
-		}
-		if m < 0 {
-			return errMalformed
-		}
-		// Limit the capacity, or appending to one inner record would overwrite the next.
-		if err := fn(field, value[:len(value):len(value)]); err != nil {
-			return err
-		}
-		raw = raw[n+m:]
+func sizeNumber(n uint64) int {
+	if n == 0 {
+		return 0
 	}
-	return nil
+	return 1 + protowire.SizeVarint(n)
 }
 
-// split appends the inner records of an aggregated record. They share its bytes.
-func split(to []Record, aggregate Record) ([]Record, error) {
-	before, n := len(to), 0
-	_ = fields(aggregate.Value, func(protowire.Number, []byte) error { n++; return nil }) // the second pass reports errors
-	// n comes from the input, which may be hostile.
-	to = slices.Grow(to, min(n, MaxAggregateRecords))
-	err := fields(aggregate.Value, func(field protowire.Number, value []byte) error {
-		if field != fieldRecords {
-			return nil // skip a field added by a later version
+// putBytes writes a field even if it is empty.
+func putBytes(c codec.Cursor, field byte, value string) codec.Cursor {
+	return c.Length(field, len(value)).Raw(value)
+}
+
+// split appends the inner records of an aggregated record, and reports whether that is well-formed. They share its bytes.
+func split(to []Record, aggregate Record) (_ []Record, ok bool) {
+	before, raw := len(to), aggregate.Value
+	aggregate.Key, aggregate.Value, aggregate.Headers = []byte{}, []byte{}, slices.Clip(aggregate.Headers)
+	aggregate.more, aggregate.sharesNumber = true, aggregate.Sequence != 0
+	for i := 0; i < len(raw); {
+		tag, start, end := codec.FieldAt(wire.View(raw), i)
+		ok = isAllowed(tag)
+		if tag == fieldRecords<<3|codec.Delimited { // any other field was added by a later version
+			to = append(to, aggregate)
+			ok = to[len(to)-1].decodeInner(raw[start:end])
 		}
-		r := aggregate
-		r.Key, r.Value, r.Headers, r.more = []byte{}, []byte{}, slices.Clip(aggregate.Headers), true
-		r.sharesNumber = aggregate.Sequence != 0
-		to = append(to, r)
-		return fields(value, to[len(to)-1].decodeField)
-	})
-	if err == nil && len(to) == before {
-		err = errMalformed // an aggregate without records would otherwise be dropped silently
+		if !ok {
+			return to[:before], false
+		}
+		i = end
 	}
-	if err != nil {
-		return to[:before], err
+	if len(to) == before { // an aggregate without records would otherwise be dropped silently
+		return to, false
 	}
 	to[len(to)-1].more = false
-	return to, nil
+	return to, true
+}
+
+// isAllowed reports whether an aggregated record may have a field with the given result of codec.FieldAt.
+func isAllowed(tag uint64) bool {
+	if field := tag >> 3; field == fieldNumber || field == fieldTime {
+		return tag&7 == codec.Varint
+	}
+	return tag&7 == codec.Delimited
 }
 
 // Split returns the inner records of an aggregated record. If r is not aggregated, or is malformed,
@@ -161,41 +144,55 @@ func (r Record) Split() []Record { return r.SplitTo(nil) }
 // SplitTo appends the result of Split to a slice.
 func (r Record) SplitTo(to []Record) []Record {
 	if string(r.Key) == aggregateKey {
-		if all, err := split(to, r); err == nil {
+		if all, ok := split(to, r); ok {
 			return all
 		}
 	}
 	return append(to, r)
 }
 
-func (r *Record) decodeField(field protowire.Number, value []byte) error {
-	switch field {
-	case fieldKey:
-		r.Key = value
-	case fieldValue:
-		r.Value = value
-	case fieldNumber:
-		r.Sequence, _ = protowire.ConsumeVarint(value)
-		r.sharesNumber = false
-	case fieldTime:
-		if ms, _ := protowire.ConsumeVarint(value); ms != 0 {
-			r.Time = time.UnixMilli(int64(ms))
-		}
-	case fieldHeaders:
-		var h Header
-		err := fields(value, func(field protowire.Number, value []byte) error {
-			switch field {
-			case fieldKey:
-				h.Key = string(value)
-			case fieldValue:
-				h.Value = bytes.Clone(value) // a trace may outlive the aggregated record
+// decodeInner sets the fields that an inner record has, and reports whether it is well-formed.
+func (r *Record) decodeInner(raw []byte) bool {
+	for m, i := wire.View(raw), 0; i < len(m); {
+		tag, start, end := codec.FieldAt(m, i)
+		switch tag {
+		case fieldKey<<3 | codec.Delimited:
+			r.Key = raw[start:end:end] // without the limit, appending to one inner record would overwrite the next
+		case fieldValue<<3 | codec.Delimited:
+			r.Value = raw[start:end:end]
+		case fieldNumber<<3 | codec.Varint:
+			r.Sequence, r.sharesNumber = codec.NumberAt(m, start), false
+		case fieldTime<<3 | codec.Varint:
+			if ms := codec.NumberAt(m, start); ms != 0 {
+				r.Time = time.UnixMilli(int64(ms))
 			}
-			return nil
-		})
-		r.Headers = append(r.Headers, h)
-		return err
+		case fieldHeaders<<3 | codec.Delimited:
+			if !r.decodeHeader(raw[start:end]) {
+				return false
+			}
+		default:
+			if !isAllowed(tag) {
+				return false
+			}
+		}
+		i = end
 	}
-	return nil
+	return true
+}
+
+func (r *Record) decodeHeader(raw []byte) bool {
+	var h Header
+	f := codec.Reader{Rest: raw}
+	for f.Next() {
+		switch f.Field {
+		case fieldKey:
+			h.Key = string(f.Data)
+		case fieldValue:
+			h.Value = bytes.Clone(f.Data) // a trace may outlive the aggregated record
+		}
+	}
+	r.Headers = append(r.Headers, h)
+	return f.Err == nil
 }
 
 // Aggregate combines the aggregatable records of each partition, keeping their order. An aggregated
@@ -227,7 +224,7 @@ func Aggregate(records []Record) []Record {
 			open[tp] = p
 		}
 		of[i] = p
-		p.size += sizeBytes(fieldRecords, sizeInner(r))
+		p.size += sizeBytes(sizeInner(r))
 	}
 	out := records[:0]
 	for i, r := range records {
@@ -237,7 +234,7 @@ func Aggregate(records []Record) []Record {
 			continue
 		}
 		if p.value == nil {
-			p.value, p.at = make([]byte, 0, p.size), len(out)
+			p.value, p.at = make([]byte, 0, p.size+1), len(out) // see codec.Reserve
 			out = append(out, r)
 			out[p.at].Key, out[p.at].Headers = []byte(aggregateKey), nil
 		}
@@ -253,27 +250,30 @@ func AggregateChanges(lists ...[]Record) []Record { return AggregateChangesIn(ni
 
 // AggregateChangesIn is like AggregateChanges, but the aggregated values use the spare capacity of buffer.
 func AggregateChangesIn(buffer []byte, lists ...[]Record) (out []Record) {
-	for rest := slices.Concat(ByPartition(lists)...); len(rest) > 0; {
-		first, taken, start := rest[0], load{}, len(buffer)
-		for _, r := range rest {
-			if r.Partition != first.Partition || r.Topic != first.Topic || !canAggregate(r) || !taken.add(r) {
-				break
+	for _, rest := range ByPartition(lists) {
+		for len(rest) > 0 {
+			taken, start := load{}, len(buffer)
+			for _, r := range rest {
+				if !canAggregate(r) || !taken.add(r) {
+					break
+				}
 			}
+			if taken.records < 2 {
+				out, rest = append(out, *rest[0]), rest[1:]
+				continue
+			}
+			for _, r := range rest[:taken.records] {
+				buffer = appendInner(buffer, r)
+			}
+			// Give the aggregate the timestamp of its last change, so that a search by time misses no
+			// change.
+			last := rest[taken.records-1]
+			aggregate := Record{
+				Topic: last.Topic, Partition: last.Partition, Key: []byte(aggregateKey),
+				Value: slices.Clip(buffer[start:]), CreateTimeMs: last.CreateTimeMs,
+			}
+			out, rest = append(out, aggregate), rest[taken.records:]
 		}
-		if taken.records < 2 {
-			out, rest = append(out, *first), rest[1:]
-			continue
-		}
-		for _, r := range rest[:taken.records] {
-			buffer = appendInner(buffer, r)
-		}
-		// Give the aggregate the timestamp of its last change, so that a search by time misses no
-		// change.
-		aggregate := Record{
-			Topic: first.Topic, Partition: first.Partition, Key: []byte(aggregateKey),
-			Value: slices.Clip(buffer[start:]), CreateTimeMs: rest[taken.records-1].CreateTimeMs,
-		}
-		out, rest = append(out, aggregate), rest[taken.records:]
 	}
 	return out
 }
@@ -287,11 +287,11 @@ func Pack(records []Record) Record {
 	}
 	size := 0
 	for i := range records {
-		size += sizeBytes(fieldRecords, sizeInner(&records[i]))
+		size += sizeBytes(sizeInner(&records[i]))
 	}
 	out.Key = []byte(aggregateKey)
 	out.Headers = nil
-	out.Value = make([]byte, 0, size)
+	out.Value = make([]byte, 0, size+1) // see codec.Reserve
 	for i := range records {
 		out.Value = appendInner(out.Value, &records[i])
 	}

@@ -58,9 +58,9 @@ func TestAggregatedRecordMatchesItsProto(t *testing.T) {
 		in[i].Topic, in[i].Partition, in[i].Offset, in[i].more = "t", 3, 9, i < len(in)-1
 	}
 	for _, raw := range [][]byte{raw, standard} {
-		out, err := split(nil, Record{Topic: "t", Partition: 3, Offset: 9, Key: []byte(aggregateKey), Value: raw})
-		if err != nil || !sameRecords(out, in) {
-			t.Errorf("read %v, %v; want %v", out, err, in)
+		out, ok := split(nil, Record{Topic: "t", Partition: 3, Offset: 9, Key: []byte(aggregateKey), Value: raw})
+		if !ok || !sameRecords(out, in) {
+			t.Errorf("read %v, %v; want %v", out, ok, in)
 		}
 	}
 	if in[0].Next() != 9 || in[2].Next() != 10 {
@@ -104,9 +104,9 @@ func TestAggregateKeepsOrderAndBounds(t *testing.T) {
 			continue
 		}
 		before := len(read)
-		var err error
-		if read, err = split(read, r); err != nil {
-			t.Fatal(err)
+		var ok bool
+		if read, ok = split(read, r); !ok {
+			t.Fatal("an aggregated record is malformed")
 		}
 		sizes[r.Topic] = append(sizes[r.Topic], len(read)-before)
 	}
@@ -127,13 +127,13 @@ func FuzzSplit(f *testing.F) {
 	f.Add(appendInner(appendInner(nil, &Record{}), &Record{Key: []byte("k"), Value: bytes.Repeat([]byte("v"), 200)}))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		first := Record{Topic: "a"}
-		out, err := split([]Record{first}, Record{Topic: "t", Offset: 7, Value: raw})
+		out, ok := split([]Record{first}, Record{Topic: "t", Offset: 7, Value: raw})
 		if !sameRecords(out[:1], []Record{first}) {
 			t.Fatal("split modified the existing elements")
 		}
-		if err != nil {
+		if !ok {
 			if len(out) != 1 {
-				t.Errorf("%d records and %v", len(out)-1, err)
+				t.Errorf("a malformed record has %d inner ones", len(out)-1)
 			}
 			return
 		}
@@ -141,9 +141,9 @@ func FuzzSplit(f *testing.F) {
 		for _, r := range out[1:] {
 			again = appendInner(again, &r)
 		}
-		got, err := split(nil, Record{Topic: "t", Offset: 7, Value: again})
-		if err != nil || !sameRecords(got, out[1:]) {
-			t.Errorf("%v, then %v, %v", out[1:], got, err)
+		got, ok := split(nil, Record{Topic: "t", Offset: 7, Value: again})
+		if !ok || !sameRecords(got, out[1:]) {
+			t.Errorf("%v, then %v, %v", out[1:], got, ok)
 		}
 	})
 }

@@ -3,8 +3,11 @@ package logrecord
 import rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 
 // Interrupts reports whether a change deletes or replaces an instance.
-func Interrupts(c *rkcyv1.Change) bool {
-	return c.GetAfter().GetVersion() == 0 || c.GetOrigin() == rkcyv1.Origin_ORIGIN_REPLACED
+func Interrupts(c *rkcyv1.Change) bool { return InterruptsAt(c.GetAfter().GetVersion(), c.GetOrigin()) }
+
+// InterruptsAt is Interrupts for a change to the given version.
+func InterruptsAt(version uint64, origin rkcyv1.Origin) bool {
+	return version == 0 || origin == rkcyv1.Origin_ORIGIN_REPLACED
 }
 
 // CombinedOrigin returns the origin of a change that replaces consecutive changes of one key. first is the

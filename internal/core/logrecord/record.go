@@ -133,16 +133,20 @@ func murmur2(data []byte) uint32 {
 func ByPartition(lists [][]Record) [][]*Record {
 	var groups [][]*Record
 	index := map[TopicPartition]int{}
+	var last *Record
+	at := 0 // the group of last
 	for _, list := range lists {
 		for i := range list {
 			r := &list[i]
-			tp := TopicPartition{r.Topic, r.Partition}
-			at, known := index[tp]
-			if !known {
-				at = len(groups)
-				index[tp], groups = at, append(groups, nil)
+			if last == nil || r.Partition != last.Partition || r.Topic != last.Topic {
+				tp := TopicPartition{r.Topic, r.Partition}
+				var known bool
+				if at, known = index[tp]; !known {
+					at = len(groups)
+					index[tp], groups = at, append(groups, nil)
+				}
 			}
-			groups[at] = append(groups[at], r)
+			groups[at], last = append(groups[at], r), r
 		}
 	}
 	return groups

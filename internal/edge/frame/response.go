@@ -130,7 +130,7 @@ func (e Encoded) Outcome() (body []byte, err error) {
 		case responseError:
 			st := &spb.Status{}
 			if proto.Unmarshal(f.Data, st) != nil || st.GetCode() == 0 {
-				return nil, errMalformed
+				return nil, codec.ErrMalformed
 			}
 			return nil, status.ErrorProto(st)
 		}

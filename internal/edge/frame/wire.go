@@ -1,8 +1,6 @@
 package frame
 
 import (
-	"errors"
-
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
@@ -21,8 +19,6 @@ const (
 	entryName, entryValue          = 1, 2
 	durationSeconds, durationNanos = 1, 2
 )
-
-var errMalformed = errors.New("not valid protobuf")
 
 // entry decodes an entry of a map of strings.
 func entry(data []byte) (name, value []byte, err error) {

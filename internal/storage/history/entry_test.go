@@ -16,8 +16,9 @@ func TestDelayDoesNotMakeTransactionSlow(t *testing.T) {
 	dueMs := id.Time().Add(5 * time.Minute).UnixMilli()
 	delayed, _ := proto.Marshal(&rkcyv1.Transaction{EffectiveTimeMs: dueMs})
 	response, _ := proto.Marshal(&rkcyv1.Response{TxnId: id[:], Txn: delayed, EndedMs: dueMs + 3000})
-	var terms []int64
-	e, err := read(response, func(n int64) { terms = append(terms, n) })
+	var s scanner
+	e, err := s.read(response)
+	terms := s.terms
 	if err != nil || e.took() != 3*time.Second || !slices.Equal(terms, []int64{idTerm(id), term(termSlow, "1s")}) {
 		t.Errorf("it took %v, and has the terms %v (%v)", e.took(), terms, err)
 	}

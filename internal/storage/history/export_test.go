@@ -21,7 +21,7 @@ func (t *Table) Write(ctx context.Context, records ...logrecord.Record) error {
 	var blocks []*rkcyv1.OutcomeBlock
 	for i, r := range records {
 		w := codec.Writer{Bytes: slices.Clip(r.Value)}
-		w.Number(responseEnded, uint64(r.Time.UnixMilli()))
+		w.Number(responseEnded>>3, uint64(r.Time.UnixMilli()))
 		b.Add(idempotency.Digest{}, nil, w.Bytes)
 		if b.Full() || i == len(records)-1 {
 			blocks = append(blocks, b.Finish(r.Time.UnixMilli()))

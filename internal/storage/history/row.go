@@ -34,8 +34,8 @@ type Row struct {
 	Records []byte
 }
 
-// Rows are full only under load, when CPU time is scarce, and are then compressed with S2. Other rows get zstd, which
-// takes four times as long, but makes small rows much smaller. The codecs are safe for
+// Rows are full only under load, when CPU time is scarce. Those, and the rest of their update, are compressed with S2.
+// Other rows get zstd, which takes four times as long, but makes small rows much smaller. The codecs are safe for
 // concurrent use. Their options are valid, so creating them cannot fail.
 var (
 	encoder = sync.OnceValue(func() *zstd.Encoder {
@@ -50,7 +50,7 @@ var (
 
 // Unpack returns the entries in Row.Records, in the form that idempotency.Each reads.
 func Unpack(records []byte) (entries []byte, err error) {
-	// S2 begins with the size, a varint of several bytes for a full row. The magic number of zstd begins with 0x28.
+	// S2 begins with the size, a varint of several bytes for a large row. The magic number of zstd begins with 0x28.
 	if len(records) > 0 && records[0] >= 0x80 {
 		entries, err = s2.Decode(nil, records)
 	} else {
@@ -71,25 +71,11 @@ func Rows(blocks []*rkcyv1.OutcomeBlock) (rows []Row, err error) {
 		b = &rowBuilder{entries: make([]byte, 0, 2*rowBytes)}
 	}
 	for i, block := range blocks {
-		b.block, err = idempotency.Decompress(b.block, block)
-		if err != nil {
+		if err := b.addBlock(block); err != nil {
 			return nil, err
 		}
-		err = idempotency.Each(b.block, func(e idempotency.Entry) error {
-			if !block.GetHistory() && len(e.Key) == 0 {
-				return nil
-			}
-			return b.add(e.Raw, e.Outcome)
-		})
-		if err != nil {
-			return nil, err
-		}
-		b.sources = append(b.sources, block.GetEntries())
-		b.sourceBytes += len(b.block)
-		b.cover(time.UnixMilli(block.GetTimeMs()))
-		b.KeyTerms, b.Hashes = append(b.KeyTerms, block.GetTerms()...), idempotency.Hashes(b.Hashes, block)
 		if len(b.entries) >= rowBytes || i == len(blocks)-1 && len(b.entries) > 0 {
-			rows = append(rows, b.finish())
+			rows = append(rows, b.finish(len(rows) > 0))
 		}
 	}
 	b.reset()
@@ -103,7 +89,8 @@ func Rows(blocks []*rkcyv1.OutcomeBlock) (rows []Row, err error) {
 // rowBuilder collects the entries of a row. The zero value is ready to use.
 type rowBuilder struct {
 	Row
-	block, entries, compressed []byte
+	scanner             scanner
+	entries, compressed []byte
 	// sources are the compressed blocks from which the entries come, and sourceBytes is their uncompressed size.
 	sources     [][]byte
 	sourceBytes int
@@ -115,22 +102,51 @@ type rowBuilder struct {
 // more frequent than updates, and would empty a sync.Pool.
 var builders = make(chan *rowBuilder, 2)
 
-func (b *rowBuilder) addTerm(t int64) {
-	if seen := &b.recent[t&int64(len(b.recent)-1)]; *seen != t || t == 0 {
-		*seen, b.Terms = t, append(b.Terms, t)
+// addBlock appends the entries of a block that the row has to keep.
+func (b *rowBuilder) addBlock(block *rkcyv1.OutcomeBlock) error {
+	entries, err := idempotency.Decompress(b.entries[len(b.entries):], block)
+	if err != nil {
+		return err
 	}
+	b.sources = append(b.sources, block.GetEntries())
+	b.sourceBytes += len(entries)
+	b.cover(time.UnixMilli(block.GetTimeMs()))
+	b.KeyTerms, b.Hashes = append(b.KeyTerms, block.GetTerms()...), idempotency.Hashes(b.Hashes, block)
+	if block.GetHistory() {
+		b.entries = append(b.entries, entries...) // copies nothing if they were decompressed in place
+	}
+	return idempotency.Each(entries, func(e idempotency.Entry) error {
+		switch {
+		case block.GetHistory():
+			return b.index(e.Outcome)
+		case len(e.Key) > 0:
+			return b.add(e.Raw, e.Outcome) // this overwrites only entries that have been read
+		}
+		return nil
+	})
 }
 
 // add appends a serialized rkcyv1.IdempotencyRecord, which contains the given outcome.
 func (b *rowBuilder) add(raw, outcome []byte) error {
-	e, err := read(outcome, b.addTerm)
+	err := b.index(outcome)
+	b.entries = protowire.AppendBytes(b.entries, raw)
+	return err
+}
+
+// index adds the terms and the time of an outcome record.
+func (b *rowBuilder) index(outcome []byte) error {
+	e, err := b.scanner.read(outcome)
 	if err != nil {
 		return fmt.Errorf("corrupt outcome record: %w", err)
+	}
+	for _, t := range b.scanner.terms {
+		if seen := &b.recent[t&int64(len(b.recent)-1)]; *seen != t || t == 0 {
+			*seen, b.Terms = t, append(b.Terms, t)
+		}
 	}
 	if !e.ended.IsZero() {
 		b.cover(e.ended)
 	}
-	b.entries = protowire.AppendBytes(b.entries, raw)
 	return nil
 }
 
@@ -144,13 +160,13 @@ func (b *rowBuilder) cover(at time.Time) {
 	}
 }
 
-// finish returns the row and resets b.
-func (b *rowBuilder) finish() Row {
+// finish returns the row and resets b. busy is true if a full row precedes it.
+func (b *rowBuilder) finish(busy bool) Row {
 	r := b.Row
 	r.KeyTerms, r.Terms, r.Hashes = set(r.KeyTerms), set(r.Terms), append([]int64{}, r.Hashes...)
 	keepsAll := len(b.entries) == b.sourceBytes
 	switch {
-	case len(b.entries) < rowBytes:
+	case len(b.entries) < largeBlockBytes, len(b.entries) < rowBytes && !busy:
 		b.compressed = encoder().EncodeAll(b.entries, b.compressed[:0])
 	case keepsAll && b.sourceBytes >= len(b.sources)*largeBlockBytes:
 		b.compressed, _ = s2.ConcatBlocks(b.compressed[:0], b.sources...) // cannot fail: they have been decompressed
@@ -182,13 +198,12 @@ func each(records []byte, fn func(e entry, terms []int64, response []byte) error
 	if err != nil {
 		return err
 	}
-	var terms []int64
+	var s scanner
 	return idempotency.Each(entries, func(in idempotency.Entry) error {
-		terms = terms[:0]
-		e, err := read(in.Outcome, func(t int64) { terms = append(terms, t) })
+		e, err := s.read(in.Outcome)
 		if err != nil || e.ended.IsZero() {
 			return err
 		}
-		return fn(e, terms, in.Outcome)
+		return fn(e, s.terms, in.Outcome)
 	})
 }

@@ -391,6 +391,13 @@ func (s *session) collect() error {
 	// One poll returns the messages of one Kafka record, so they are all from the same partition.
 	p := s.partitions[logrecord.TopicPartition{Topic: s.polled[0].Topic, Partition: s.polled[0].Partition}]
 	needed := slices.Contains(s.collector.Missing(), p)
+	changes := s.polled[:0] // the new ones
+	defer func() {
+		s.backlog.add(p, changes, s.w.telemetry)
+		if len(changes) > 0 && needed { // changes of other partitions must not hide that the cut is stuck
+			s.progress = time.Now()
+		}
+	}()
 	for i := range s.polled {
 		added, err := s.collector.Add(p, &s.polled[i])
 		// In a replay, the cuts before the invalid record can still be applied. A live writer stops at once, because it
@@ -403,10 +410,7 @@ func (s *session) collect() error {
 			return err
 		}
 		if added {
-			s.backlog.add(p, &s.polled[i], s.w.telemetry)
-		}
-		if added && needed { // changes of other partitions must not hide that the cut is stuck
-			s.progress = time.Now()
+			changes = append(changes, s.polled[i])
 		}
 	}
 	return nil

@@ -47,19 +47,32 @@ type tracedChange struct {
 	time      time.Time
 }
 
-// add records a change that has just been read.
-func (b *backlog) add(p storageapi.Partition, r *logrecord.Record, t *instruments) {
+// add records changes of p that have just been read.
+func (b *backlog) add(p storageapi.Partition, changes []logrecord.Record, t *instruments) {
+	if len(changes) == 0 {
+		return
+	}
 	if b.times == nil {
 		b.times = map[storageapi.Partition][]timedChange{}
 	}
-	// A timestamp that is not later shares the last entry too, so the first entry is always the oldest.
 	times := b.times[p]
-	if len(times) > 0 && (len(times) == maxTimes || !r.Time.After(times[len(times)-1].time)) {
-		times[len(times)-1].last = r.Sequence
-	} else {
-		b.times[p] = append(times, timedChange{r.Sequence, r.Time})
+	for i := range changes {
+		r := &changes[i]
+		// A timestamp that is not later shares the last entry too, so the first entry is always the oldest.
+		if len(times) > 0 && (len(times) == maxTimes || !r.Time.After(times[len(times)-1].time)) {
+			times[len(times)-1].last = r.Sequence
+		} else {
+			times = append(times, timedChange{r.Sequence, r.Time})
+		}
+		if len(r.Headers) > 0 && t != nil && t.tracer != nil {
+			b.addTrace(p, r)
+		}
 	}
-	if t == nil || t.tracer == nil || len(r.Headers) == 0 || len(b.traced) == maxTraced {
+	b.times[p] = times
+}
+
+func (b *backlog) addTrace(p storageapi.Partition, r *logrecord.Record) {
+	if len(b.traced) == maxTraced {
 		return
 	}
 	if parent := txnctx.Trace(r.Header(txnctx.HeaderTraceparent), r.Header(txnctx.HeaderTracestate)); parent.IsValid() {

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -50,17 +51,17 @@ func Each(entries []byte, fn func(Entry) error) error {
 		}
 		entries = entries[n:]
 		e := Entry{Raw: raw}
-		r := codec.Reader{Rest: raw}
-		for r.Next() {
-			switch r.Field {
-			case fieldKey:
-				e.Key = r.Data
-			case fieldOutcome:
-				e.Outcome = r.Data
+		for i := 0; i < len(raw); {
+			tag, start, end := codec.FieldAt(wire.View(raw), i)
+			switch tag {
+			case 0:
+				return fmt.Errorf("corrupt outcome record: %w", codec.ErrMalformed)
+			case fieldKey<<3 | codec.Delimited:
+				e.Key = raw[start:end:end]
+			case fieldOutcome<<3 | codec.Delimited:
+				e.Outcome = raw[start:end:end]
 			}
-		}
-		if r.Err != nil {
-			return fmt.Errorf("corrupt outcome record: %w", r.Err)
+			i = end
 		}
 		if err := fn(e); err != nil {
 			return err
