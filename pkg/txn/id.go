@@ -1,11 +1,13 @@
 package txn
 
 import (
+	"crypto/rand"
 	"time"
 
 	"github.com/google/uuid"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/keypart"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
@@ -15,7 +17,11 @@ type ID [16]byte
 
 // NewID returns a new id, whose String also makes a good key for a new instance. A function must use Tx.NewKey instead.
 // NewID is safe for concurrent use.
-func NewID() ID { return ID(uuid.Must(uuid.NewV7())) }
+func NewID() ID {
+	var random [8]byte
+	_, _ = rand.Read(random[:]) // never fails
+	return txnctx.NewID(time.Now(), random)
+}
 
 // ParseID parses an id in the format returned by ID.String.
 func ParseID(s string) (ID, error) {
@@ -36,7 +42,10 @@ func (id ID) Time() time.Time {
 }
 
 // String returns the id in the standard UUID format.
-func (id ID) String() string { return uuid.UUID(id).String() }
+func (id ID) String() string {
+	text := txnctx.FormatID((*[16]byte)(&id))
+	return string(text[:])
+}
 
 // JoinKey builds one key from several values, such as JoinKey(user, article) for an instance that exists once per pair.
 // Unlike concatenation, it never gives two different pairs the same key: it joins the parts with "/", after escaping
