@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -77,19 +78,16 @@ func (r *Request) message() *edgev1.Envelope {
 
 // AppendRequest appends a request to a ClientFrame in protobuf. Its timeout must be positive. It ignores Accepted.
 func AppendRequest(b []byte, r *Request) []byte {
-	w := codec.Writer{Bytes: b}
-	envelope := w.Begin(frameRequests)
-	w.Text(envelopeMethod, r.Method)
-	w.Text(envelopeID, r.ID)
-	w.Text(envelopeKey, r.Key)
-	writeHeader(&w, envelopeHeaders, r.Header)
-	timeout := w.Begin(envelopeTimeout)
-	w.Number(durationSeconds, uint64(r.Timeout/time.Second))
-	w.Number(durationNanos, uint64(r.Timeout%time.Second))
-	w.End(timeout)
-	w.Data(envelopeBody, r.Body)
-	w.End(envelope)
-	return w.Bytes
+	b, c := codec.Reserve(b, 8+headerFields(r.Header), len(r.Method)+len(r.ID)+len(r.Key)+headerBytes(r.Header)+len(r.Body))
+	envelope := c.Begin(frameRequests).Widen()
+	c = envelope.Text(envelopeMethod, r.Method).Text(envelopeID, r.ID).Text(envelopeKey, r.Key)
+	timeout := putHeader(c, envelopeHeaders, r.Header).Begin(envelopeTimeout)
+	c = timeout.Number(durationSeconds, uint64(r.Timeout/time.Second)).Number(durationNanos, uint64(r.Timeout%time.Second))
+	c = c.EndShort(timeout)
+	if len(r.Body) > 0 {
+		c = c.Length(envelopeBody, len(r.Body)).Raw(wire.View(r.Body))
+	}
+	return c.EndWide(envelope).UpTo(b)
 }
 
 // AppendCancel appends a cancellation to a ClientFrame in protobuf.
@@ -104,8 +102,9 @@ func AppendCancel(b []byte, id string) []byte {
 type Decoder struct {
 	Codec Codec
 
-	method string
-	header []Field
+	method  string
+	header  []Field
+	scratch [maxHeaders]Field
 }
 
 // Split appends the envelopes of a ClientFrame to requests without decoding them, and returns its cancellations.
@@ -145,36 +144,35 @@ func (d *Decoder) Request(data []byte) (r Request, err error) {
 	if d.Codec == JSON {
 		return d.requestFromJSON(data)
 	}
-	var scratch [maxHeaders]Field
-	header := scratch[:0]
-	f := codec.Reader{Rest: data}
-	for err == nil && f.Next() {
-		switch f.Field {
-		case envelopeMethod:
-			r.Method, err = text(f.Data, d.method)
-		case envelopeID:
-			r.ID, err = text(f.Data, "")
-		case envelopeKey:
-			r.Key, err = text(f.Data, "")
-		case envelopeHeaders:
-			header, err = d.addHeader(header, f.Data)
-		case envelopeTimeout:
-			r.Timeout, err = timeoutOf(f.Data)
-		case envelopeBody:
-			r.Body = f.Data
-		case envelopeAccepted:
-			r.Accepted = f.Number != 0
+	header := d.scratch[:0]
+	for i := 0; err == nil && i < len(data); {
+		tag, start, end := codec.FieldAt(wire.View(data), i)
+		switch value := data[start:end:end]; tag {
+		case 0:
+			err = codec.ErrMalformed
+		case envelopeMethod<<3 | codec.Delimited:
+			r.Method, err = text(value, d.method)
+		case envelopeID<<3 | codec.Delimited:
+			r.ID, err = text(value, "")
+		case envelopeKey<<3 | codec.Delimited:
+			r.Key, err = text(value, "")
+		case envelopeHeaders<<3 | codec.Delimited:
+			header, err = d.addHeader(header, value)
+		case envelopeTimeout<<3 | codec.Delimited:
+			r.Timeout, err = timeoutOf(value)
+		case envelopeBody<<3 | codec.Delimited:
+			r.Body = value
+		case envelopeAccepted<<3 | codec.Varint:
+			r.Accepted = codec.NumberAt(wire.View(value), 0) != 0
 		}
+		i = end
 	}
 	if !slices.Equal(header, d.header) {
 		d.header = make([]Field, len(header))
 		copy(d.header, header)
 	}
 	d.method, r.Header = r.Method, d.header
-	if err != nil {
-		return r, err
-	}
-	return r, f.Err
+	return r, err
 }
 
 func (d *Decoder) addHeader(header []Field, data []byte) ([]Field, error) {
@@ -196,7 +194,7 @@ func text(data []byte, likely string) (string, error) {
 	switch {
 	case string(data) == likely:
 		return likely, nil
-	case !utf8.Valid(data):
+	case !wire.IsText(wire.View(data)):
 		return "", errText
 	}
 	return string(data), nil

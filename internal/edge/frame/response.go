@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -35,25 +36,29 @@ func (c Codec) AppendResponse(b []byte, id string, r *Response) ([]byte, error) 
 	if c == JSON {
 		return r.appendJSON(b, id, header)
 	}
-	w := codec.Writer{Bytes: b}
-	response := w.Begin(frameResponses)
-	w.Text(responseID, id)
+	return r.appendProto(b, id, header)
+}
+
+func (r *Response) appendProto(b []byte, id string, header []Field) (_ []byte, err error) {
+	field, outcome := byte(responseBody), r.Body
 	switch {
 	case r.Status != nil:
-		w.Message(responseError, r.Status.Proto())
+		field = responseError
+		outcome, err = codec.Marshal(r.Status.Proto())
 	case r.Pending != nil:
-		w.Message(responsePending, r.Pending)
-	case len(r.Body) > 0:
-		w.Data(responseBody, r.Body)
-	case r.Body != nil:
-		w.End(w.Begin(responseBody)) // an empty body differs from none
+		field = responsePending
+		outcome, err = codec.Marshal(r.Pending)
 	}
-	writeHeader(&w, responseHeaders, header)
-	w.End(response)
-	if w.Err != nil {
-		return b, w.Err
+	if err != nil {
+		return b, err
 	}
-	return w.Bytes, nil
+	b, c := codec.Reserve(b, 3+headerFields(header), len(id)+len(outcome)+headerBytes(header))
+	response := c.Begin(frameResponses).Widen()
+	c = response.Text(responseID, id)
+	if outcome != nil || field != responseBody { // an empty body differs from none
+		c = c.Length(field, len(outcome)).Raw(wire.View(outcome))
+	}
+	return putHeader(c, responseHeaders, header).EndWide(response).UpTo(b), nil
 }
 
 // Message returns the response as a generated message.
@@ -96,8 +101,13 @@ func indexOf(header []Field, name string) int {
 	return slices.IndexFunc(header, func(f Field) bool { return f.Name == name })
 }
 
-// Encoded is an edgev1.Response in protobuf.
-type Encoded []byte
+// Encoded is an edgev1.Response in protobuf, divided into its parts.
+type Encoded struct {
+	// failure is nil unless the response has an error. rest begins with the first header.
+	body, failure, rest []byte
+	// Size is the length of the whole response.
+	Size int
+}
 
 // Responses calls f for each response in a ServerFrame in protobuf.
 func Responses(data []byte, f func(id []byte, r Encoded)) error {
@@ -107,40 +117,43 @@ func Responses(data []byte, f func(id []byte, r Encoded)) error {
 			continue
 		}
 		var id []byte
-		one := codec.Reader{Rest: all.Data}
-		for one.Next() {
-			if one.Field == responseID {
-				id = one.Data
+		raw, e := all.Data, Encoded{Size: len(all.Data)}
+		for i := 0; i < len(raw); {
+			tag, start, end := codec.FieldAt(wire.View(raw), i)
+			switch {
+			case tag == 0:
+				return codec.ErrMalformed
+			case tag == responseID<<3|codec.Delimited:
+				id = raw[start:end]
+			case tag == responseBody<<3|codec.Delimited:
+				e.body = raw[start:end:end]
+			case tag == responseError<<3|codec.Delimited:
+				e.failure = raw[start:end]
+			case tag == responseHeaders<<3|codec.Delimited && e.rest == nil:
+				e.rest = raw[i:]
 			}
+			i = end
 		}
-		if one.Err != nil {
-			return one.Err
-		}
-		f(id, all.Data)
+		f(id, e)
 	}
 	return all.Err
 }
 
 // Outcome returns the body of the response, or its status as an error. A pending response has an empty body.
-func (e Encoded) Outcome() (body []byte, err error) {
-	for f := (codec.Reader{Rest: e}); f.Next(); {
-		switch f.Field {
-		case responseBody:
-			body = f.Data
-		case responseError:
-			st := &spb.Status{}
-			if proto.Unmarshal(f.Data, st) != nil || st.GetCode() == 0 {
-				return nil, codec.ErrMalformed
-			}
-			return nil, status.ErrorProto(st)
-		}
+func (e *Encoded) Outcome() (body []byte, err error) {
+	if e.failure == nil {
+		return e.body, nil
 	}
-	return body, nil
+	st := &spb.Status{}
+	if proto.Unmarshal(e.failure, st) != nil || st.GetCode() == 0 {
+		return nil, codec.ErrMalformed
+	}
+	return nil, status.ErrorProto(st)
 }
 
 // Header returns the value of one header, or "".
-func (e Encoded) Header(name string) string {
-	for f := (codec.Reader{Rest: e}); f.Next(); {
+func (e *Encoded) Header(name string) string {
+	for f := (codec.Reader{Rest: e.rest}); f.Next(); {
 		if f.Field != responseHeaders {
 			continue
 		}
@@ -152,9 +165,9 @@ func (e Encoded) Header(name string) string {
 }
 
 // Metadata returns all headers. It splits the values of binary headers, and of the header named list.
-func (e Encoded) Metadata(list string) metadata.MD {
+func (e *Encoded) Metadata(list string) metadata.MD {
 	md := metadata.MD{}
-	for f := (codec.Reader{Rest: e}); f.Next(); {
+	for f := (codec.Reader{Rest: e.rest}); f.Next(); {
 		if f.Field != responseHeaders {
 			continue
 		}

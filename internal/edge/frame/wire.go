@@ -1,8 +1,6 @@
 package frame
 
 import (
-	"google.golang.org/protobuf/encoding/protowire"
-
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 )
 
@@ -34,12 +32,20 @@ func entry(data []byte) (name, value []byte, err error) {
 	return name, value, f.Err
 }
 
-// writeHeader writes a header as a map of strings.
-func writeHeader(w *codec.Writer, field protowire.Number, header []Field) {
+// putHeader writes a header as a map of strings. It needs room for headerFields and headerBytes.
+func putHeader(c codec.Cursor, field byte, header []Field) codec.Cursor {
 	for _, f := range header {
-		start := w.Begin(field)
-		w.Text(entryName, f.Name)
-		w.Text(entryValue, f.Value)
-		w.End(start)
+		start := c.Begin(field)
+		c = start.Text(entryName, f.Name).Text(entryValue, f.Value).End(start)
 	}
+	return c
+}
+
+func headerFields(header []Field) int { return 3 * len(header) }
+
+func headerBytes(header []Field) (n int) {
+	for _, f := range header {
+		n += len(f.Name) + len(f.Value)
+	}
+	return n
 }

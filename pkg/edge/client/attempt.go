@@ -95,7 +95,7 @@ func (c *Client) attemptShared(ctx context.Context, conn *grpc.ClientConn, r *re
 		r.plain = true // this call, or another, may break the next stream too
 		return s, err
 	}
-	if len(response) > largeBytes {
+	if response.Size > largeBytes {
 		s.avoid(r.method)
 	}
 	if r.writes { // later reads need not wait for a read-only transaction

@@ -106,7 +106,11 @@ func errClosed() error { return status.Error(codes.Canceled, "the client is clos
 func (c *Client) current() (*grpc.ClientConn, string, error) {
 	c.mu.Lock()
 	addr := c.cfg.Addrs[c.at]
+	conn, closed := c.conns[addr], c.closed
 	c.mu.Unlock()
+	if conn != nil && !closed {
+		return conn, addr, nil
+	}
 	conn, err := c.connection(addr)
 	return conn, addr, err
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/binary"
-	"encoding/hex"
 	"strings"
 	"time"
 
@@ -36,12 +35,8 @@ func (c *Client) newKey(ctx context.Context, local time.Time) (string, error) {
 	id[8] = id[8]&0x3f | 0x80 // the variant
 	binary.BigEndian.PutUint64(id[:], uint64(now.UnixMilli())<<16|0x7000|uint64(id[6]&0x0f)<<8|uint64(id[7]))
 	tag, _ := ctx.Value(tagKey{}).(string)
-	var room [64]byte
-	key := append(room[:0], tag...)
-	for _, group := range [...][]byte{id[:4], id[4:6], id[6:8], id[8:10]} {
-		key = append(hex.AppendEncode(key, group), '-')
-	}
-	return string(append(hex.AppendEncode(key, id[10:]), txnctx.RandomKeySuffix...)), nil
+	text := txnctx.FormatID(&id)
+	return tag + string(text[:]) + txnctx.RandomKeySuffix, nil
 }
 
 // WithIdempotencyKey returns a context for one request with the given idempotency key, and for its retries.

@@ -15,6 +15,9 @@ import (
 // a transaction also reflects those that were acknowledged before it.
 const sessionLength = 64
 
+// idLength is the length of a transaction ID as text.
+const idLength = 36
+
 // session holds the IDs of the client's most recent transactions. List sends these IDs with its
 // requests, so that the results reflect the client's own writes.
 type session struct {
@@ -29,6 +32,10 @@ type session struct {
 // committed.
 func (s *session) addHeader(values ...string) {
 	for _, v := range values {
+		if len(v) == idLength { // the usual case
+			s.add(v)
+			continue
+		}
 		for id := range strings.SplitSeq(v, ",") {
 			if id = strings.TrimSpace(id); id != "" {
 				s.add(id)

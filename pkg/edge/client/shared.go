@@ -64,7 +64,7 @@ type shared struct {
 // waiter is what a call needs to wait on a stream. Calls reuse waiters.
 type waiter struct {
 	done     chan struct{} // receives one value, from whoever removes the waiter from shared.waiting
-	response frame.Encoded // nil if the call has ended without one
+	response frame.Encoded // empty if the call has ended without one
 	broken   error
 	deadline time.Time // zero if the context of the call has it
 	body     []byte    // the encoded request
@@ -148,7 +148,7 @@ func (s *shared) wait(ctx context.Context, id uint64, w *waiter) (frame.Encoded,
 		<-w.done
 	}
 	response, err := w.response, w.broken
-	w.response, w.broken = nil, nil
+	w.response, w.broken = frame.Encoded{}, nil
 	return response, err
 }
 
