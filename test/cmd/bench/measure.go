@@ -32,6 +32,11 @@ func (d *deployment) measure(ctx context.Context, workload string, run func() (m
 	if err = errors.Join(err, d.profile(d.servers[0].child, name, false)); err != nil {
 		return cell{}, err
 	}
+	logged := func() int64 { return 0 }
+	if d.system == sysPlatform && workload == hotTrades { // watching takes CPU time, which would show under a light load
+		logged = d.watchLog()
+		defer logged()
+	}
 	began := time.Now()
 	m, err := run()
 	if err == nil {
@@ -42,13 +47,14 @@ func (d *deployment) measure(ctx context.Context, workload string, run func() (m
 	}
 	took := time.Since(began)
 	after, err := d.readCounters(ctx)
+	logBytes := logged()
 	if err = errors.Join(err, d.profile(d.servers[0].child, name, true), d.verify(ctx), d.settle(ctx)); err != nil {
 		return cell{}, err
 	}
 	ops := float64(m.all)
 	c := cell{
 		System: d.system, Workload: workload, Committers: d.cfg.Committers, measured: m,
-		StoredRate: ops / took.Seconds(), RowsPer: float64(after.rows-before.rows) / ops,
+		StoredRate: ops / took.Seconds(), RowsPer: float64(after.rows-before.rows) / ops, LogBytes: float64(logBytes) / ops,
 		CPU: after.since(before, ops), LoadAverage: loadAverage(), Server: newServerCell(before.servers, after.servers, m),
 	}
 	d.progress(c)

@@ -75,7 +75,9 @@ type cell struct {
 	// RowsPer is the number of the application's rows that were updated per operation. PostgreSQL's statistics lag by
 	// a second, so it is unreliable for a short round.
 	RowsPer float64 `json:"rows_per_op"`
-	CPU     cpuCost `json:"cpu_us_per_op"`
+	// LogBytes is what an operation has added to Apache Kafka's log. It is measured only for hot trades.
+	LogBytes float64 `json:"log_bytes_per_op,omitempty"`
+	CPU      cpuCost `json:"cpu_us_per_op"`
 	// LoadAverage is the machine's load average at the end of the measurement. On two cores the
 	// benchmark alone produces a value of about 4, so a higher value means that other programs were
 	// running.

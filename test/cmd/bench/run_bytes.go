@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"path/filepath"
 	"strings"
+	"sync"
 	"time"
 )
 
@@ -58,29 +59,44 @@ func (d *deployment) bytesOf(ctx context.Context, name string, run func() error)
 	if err := d.db.QueryRow(ctx, outcomeBytes).Scan(&before); err != nil {
 		return err
 	}
-	sizes, trades := map[string]int64{}, d.acknowledged.Load()
-	log := d.segmentBytes(sizes)
-	done := make(chan error, 1)
-	go func() {
-		err := errors.Join(run(), d.audit(ctx))
-		sleep(ctx, time.Second) // for the last checkpoint
-		done <- err
-	}()
-	for len(done) == 0 {
-		d.segmentBytes(sizes)
-		time.Sleep(200 * time.Millisecond)
-	}
-	if err := errors.Join(<-done, d.db.QueryRow(ctx, outcomeBytes).Scan(&after)); err != nil {
+	trades, added := d.acknowledged.Load(), d.watchLog()
+	err := errors.Join(run(), d.audit(ctx))
+	sleep(ctx, time.Second) // for the last checkpoint
+	logged := added()
+	if err := errors.Join(err, d.db.QueryRow(ctx, outcomeBytes).Scan(&after)); err != nil {
 		return err
 	}
 	n := float64(d.acknowledged.Load() - trades)
-	inKafka, inTables := float64(d.segmentBytes(sizes)-log)/n, float64(after-before)/n
+	inKafka, inTables := float64(logged)/n, float64(after-before)/n
 	if inKafka <= 0 || inTables <= 0 {
 		return fmt.Errorf("%s: the measurement failed: a trade added %.0f bytes to Kafka and %.0f to the tables", name, inKafka, inTables)
 	}
 	d.record("bytes per trade at "+name+": Kafka", inKafka)
 	d.record("bytes per trade at "+name+": the platform's tables", inTables)
 	return nil
+}
+
+// watchLog returns a function that ends the watch, and returns the bytes that have been added to Apache Kafka's log.
+func (d *deployment) watchLog() (added func() int64) {
+	sizes := map[string]int64{}
+	before := d.segmentBytes(sizes)
+	stop := make(chan struct{})
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		for {
+			select {
+			case <-time.After(500 * time.Millisecond):
+				d.segmentBytes(sizes)
+			case <-stop:
+				return
+			}
+		}
+	})
+	return sync.OnceValue(func() int64 {
+		close(stop)
+		watching.Wait()
+		return d.segmentBytes(sizes) - before
+	})
 }
 
 // segmentBytes updates the largest size that each of the broker's log segments has had, and returns their sum.
