@@ -3,7 +3,6 @@ package limit
 import (
 	"context"
 	"slices"
-	"sort"
 	"sync"
 	"time"
 )
@@ -27,7 +26,7 @@ type Queue[K comparable] struct {
 	// lines has each caller's tickets, oldest first. total is the sum of their lengths.
 	lines map[K][]*Ticket[K]
 	total int
-	// asking has the tickets that wait for a place, in the order of Ticket.asked. It is empty unless all places are taken.
+	// asking has the tickets that wait for a place, in the order of asking. It is empty unless all places are taken.
 	asking []*Ticket[K]
 	taken  int
 }
@@ -44,7 +43,6 @@ type Ticket[K comparable] struct {
 	inLine bool
 	// place is nil until the ticket asks for a place, and is closed once it has one.
 	place chan struct{}
-	asked time.Time
 	state placeState
 }
 
@@ -122,16 +120,6 @@ func (q *Queue[K]) Since(caller K) time.Time {
 	return time.Time{}
 }
 
-// Next returns the time as of which the ticket that is next for a place has asked for it, or zero if none is waiting.
-func (q *Queue[K]) Next() time.Time {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if len(q.asking) > 0 {
-		return q.asking[0].asked
-	}
-	return time.Time{}
-}
-
 // Turn returns a channel that is closed once t has its turn.
 func (t *Ticket[K]) Turn() <-chan struct{} { return t.turn }
 
@@ -140,10 +128,7 @@ func (t *Ticket[K]) AwaitTurn(ctx context.Context) error { return await(ctx, t.t
 
 // Place asks for a place, unless t has done so, and returns a channel that is closed once t has one. A ticket that asks
 // before its turn is exempt from the limit on its caller.
-func (t *Ticket[K]) Place() <-chan struct{} { return t.PlaceAsOf(time.Now()) }
-
-// PlaceAsOf is like Place, but ranks t as if it asked at the given time, which may be in the past or in the future.
-func (t *Ticket[K]) PlaceAsOf(asked time.Time) <-chan struct{} {
+func (t *Ticket[K]) Place() <-chan struct{} {
 	q := t.queue
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -153,9 +138,8 @@ func (t *Ticket[K]) PlaceAsOf(asked time.Time) <-chan struct{} {
 		t.place, t.state = ready, placed
 		q.taken++
 	default:
-		t.place, t.state, t.asked = make(chan struct{}), asking, asked
-		behind := sort.Search(len(q.asking), func(i int) bool { return q.asking[i].asked.After(asked) })
-		q.asking = slices.Insert(q.asking, behind, t)
+		t.place, t.state = make(chan struct{}), asking
+		q.asking = append(q.asking, t)
 	}
 	return t.place
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -48,30 +47,6 @@ func TestFloodDelaysAnotherCallerByOnePlace(t *testing.T) {
 			t.Errorf("mallory has %d of %d tickets, since %v", q.Len("mallory"), q.Total(), q.Since("mallory"))
 		}
 	})
-}
-
-func TestPlacesAreGivenInTheOrderOfRank(t *testing.T) {
-	q := Queue[int]{Places: 1}
-	now, holder := time.Now(), q.Join(-1)
-	holder.Place()
-	var tickets []*Ticket[int]
-	for caller, rank := range []time.Duration{1, -1, 1, 0} {
-		tickets = append(tickets, q.Join(caller))
-		tickets[caller].PlaceAsOf(now.Add(rank))
-	}
-	if next := q.Next(); !next.Equal(now.Add(-1)) {
-		t.Errorf("the next ticket has asked %v after the start", next.Sub(now))
-	}
-	var order []int
-	for len(tickets) > 0 {
-		holder.Leave()
-		i := slices.IndexFunc(tickets, func(t *Ticket[int]) bool { return isClosed(t.Place()) })
-		holder = tickets[i]
-		order, tickets = append(order, holder.caller), slices.Delete(tickets, i, i+1)
-	}
-	if want := []int{1, 3, 0, 2}; !slices.Equal(order, want) {
-		t.Errorf("got %v, want %v", order, want)
-	}
 }
 
 func TestTurnAndPlaceAreLeftSeparately(t *testing.T) {

@@ -39,11 +39,11 @@ func (w *worker) supervise(ctx context.Context) error {
 		}()
 		select {
 		case err := <-done:
-			switch last := w.watchdog.exited(); {
+			switch last := w.watchdog.gauge.Exited(); {
 			case len(timedOut) > 0: // the handler returned just after it timed out
 				w.abandon(<-timedOut, errTimedOut)
 			case errors.Is(err, errGoexit):
-				w.abandon(last, err)
+				w.abandon(handlerOf(last), err) // last is valid only because its code has not ended
 			default:
 				return err
 			}

@@ -33,6 +33,9 @@ const maxModuloDigits = 9
 // Partition returns the partition of a key, given a positive number of partitions. Keys with the same partition key
 // have the same partition, even under different Partitioners. A key that lacks the part is hashed as a whole.
 func (p Partitioner) Partition(key string, partitions int32) int32 {
+	if partitions == 1 { // the default
+		return 0
+	}
 	if strings.IndexByte(key, PageInfix[0]) >= 0 { // this rules out most keys in a third of the time
 		key, _, _ = strings.Cut(key, PageInfix)
 	}

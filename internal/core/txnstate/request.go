@@ -17,7 +17,8 @@ var ErrNotTaken = errors.New("the owner did not accept the record; send it throu
 // tunnel and the log need its Record.
 //
 // Once a Request is queued, nobody may change it or anything that it refers to. The edge can stop waiting for a
-// worker at any time, and then encodes the request for the log while that worker runs it.
+// worker at any time, and then encodes the request for the log while that worker runs it. Once the worker
+// has confirmed a request, the edge reuses its messages, but not the bytes and strings in them.
 type Request struct {
 	Topic     string
 	Partition int32

@@ -142,6 +142,9 @@ type decayingCounter struct {
 }
 
 func (c *decayingCounter) count(now time.Time) float64 {
+	if now.Equal(c.at) { // as for the calls of a frame
+		return c.n
+	}
 	return c.n * math.Exp(min(0, -now.Sub(c.at).Minutes()))
 }
 

@@ -34,10 +34,18 @@ type Reservation struct {
 
 // Reserve admits work for a caller, or returns the status with which to refuse it. A refusal reserves nothing.
 func (t *Table) Reserve(who Caller, cost Cost) (Reservation, *status.Status) {
+	return t.ReserveAt(who, cost, t.now())
+}
+
+// ReserveAt is like Reserve for a caller that has a recent result of Now.
+func (t *Table) ReserveAt(who Caller, cost Cost, now time.Time) (Reservation, *status.Status) {
 	r := t.Empty(who)
-	refused := r.add(&cost)
+	refused := r.addAt(&cost, now)
 	return r, refused
 }
+
+// Now returns the time by the table's clock.
+func (t *Table) Now() time.Time { return t.now() }
 
 // Empty returns a reservation that has nothing yet.
 func (t *Table) Empty(who Caller) Reservation { return Reservation{table: t, who: who} }
@@ -102,10 +110,14 @@ type demand struct {
 
 // add reserves all of more, or nothing.
 func (r *Reservation) add(more *Cost) *status.Status {
-	t := r.table
-	if t == nil {
+	if r.table == nil {
 		return nil
 	}
+	return r.addAt(more, r.table.now())
+}
+
+func (r *Reservation) addAt(more *Cost, now time.Time) *status.Status {
+	t := r.table
 	d := demand{more: more}
 	if r.who.isEndUser() {
 		d.shortage = t.memory.Live() > t.shortAbove
@@ -115,18 +127,22 @@ func (r *Reservation) add(more *Cost) *status.Status {
 	}
 	// The message is built without the lock. A goroutine that allocates may have to wait for the garbage collector, and
 	// a flood would meanwhile pile up behind the lock, with all of its input.
-	if why := r.tryAdd(d); why.kind != "" {
+	if why := r.tryAdd(d, now); why.kind != "" {
 		return t.statusOf(r.who, why)
 	}
 	return nil
 }
 
 // tryAdd is the part of add that needs the lock.
-func (r *Reservation) tryAdd(d demand) refusal {
+func (r *Reservation) tryAdd(d demand, now time.Time) refusal {
 	t := r.table
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	wasEmpty, now := r.entry == nil, t.now()
+	if now.Before(t.latest) { // a token bucket whose time goes back would earn the same tokens twice
+		now = t.latest
+	}
+	t.latest = now
+	wasEmpty := r.entry == nil
 	r.attach()
 	if why := r.check(d, now); why.kind != "" {
 		if wasEmpty {

@@ -55,6 +55,7 @@ type Table struct {
 	callers map[Caller]*entry
 	sweepAt int       // the number of callers at which the idle ones are evicted
 	sweptAt time.Time // the time of the last eviction
+	latest  time.Time // the time of the last reservation
 	usage   Usage
 }
 

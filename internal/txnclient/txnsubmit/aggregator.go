@@ -19,7 +19,7 @@ import (
 
 // Owner is a function that sends batches of requests directly to the workers that own their partitions, bypassing the
 // log. It must not block. Within a bounded time, it must call done once for each batch, on any goroutine. If err is nil,
-// batch i has taken effect. After any error other than txnstate.ErrNotTaken, the outcome is unknown.
+// batch i has taken effect, and nothing may read its messages any more. After any error other than txnstate.ErrNotTaken, the outcome is unknown.
 type Owner func(batches []txnstate.Requests, done func(i int, err error))
 
 // Log is the route of the requests that no owner confirms. *kafka.Producer implements it.
@@ -229,6 +229,12 @@ func (a *Aggregator) returned(b *batch, err error) {
 		return
 	}
 	a.finish(b, nil, more)
+	// The owner has finished with the requests. After any other result, a worker might still read them.
+	for _, receipt := range b.receipts {
+		if f, ok := receipt.(*firstVisit); ok {
+			f.recycle()
+		}
+	}
 }
 
 // sendToLog appends a batch to the log. unsure is true if the owner may have committed it.

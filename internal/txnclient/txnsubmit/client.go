@@ -22,7 +22,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	"github.com/rocketcycle/rocketcycle/internal/limit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -112,8 +111,8 @@ func (c Config) Validate() error {
 type Client struct {
 	cfg Config
 
-	// responses holds unused values of the type *rkcyv1.Response.
-	responses sync.Pool
+	// responses and visits hold unused values of the types *rkcyv1.Response and *firstVisit.
+	responses, visits sync.Pool
 	// inFlight is the length of waiting.
 	inFlight atomic.Int64
 	flow     flowGate
@@ -138,14 +137,16 @@ func New(cfg Config) (*Client, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("transaction client: %w", err)
 	}
-	return &Client{
+	c := &Client{
 		cfg:       cfg,
-		flow:      flowGate{queue: limit.Queue[flowCallerID]{Places: 1}, callers: map[flowCallerID]flowCaller{}},
+		flow:      flowGate{lines: map[flowCallerID][]*Turn{}, callers: map[flowCallerID]flowCaller{}, flush: cfg.Queue.Flush},
 		responses: sync.Pool{New: func() any { return &rkcyv1.Response{} }},
 		waiting:   map[txn.ID]*Call{},
 		copies:    map[txn.ID]*Call{},
 		groups:    map[readKey]*readGroup{},
-	}, nil
+	}
+	c.visits.New = func() any { return &firstVisit{client: c} }
+	return c, nil
 }
 
 // enter adds a call to those that await a response. If key is not zero, the call may be held.
@@ -176,8 +177,8 @@ func (c *Client) take(id txn.ID) *Call {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	call := c.waiting[id]
-	if copied := c.copies[id]; copied != nil {
-		call = copied
+	if call == nil && c.copies[id] != nil {
+		call = c.copies[id]
 		c.copyBudget.reward()
 	}
 	if call != nil {

@@ -238,8 +238,8 @@ func TestFlowControlLeavesHalfOfTheEdgeToReads(t *testing.T) {
 		time.Sleep(3 * turnMemory)
 		c.flow.mu.Lock()
 		defer c.flow.mu.Unlock()
-		if len(c.flow.callers) > 0 || c.flow.queue.Total() > 0 {
-			t.Errorf("the gate still has %d callers and %d writes", len(c.flow.callers), c.flow.queue.Total())
+		if len(c.flow.callers) > 0 || c.flow.waiting > 0 {
+			t.Errorf("the gate still has %d callers and %d writes", len(c.flow.callers), c.flow.waiting)
 		}
 	})
 }

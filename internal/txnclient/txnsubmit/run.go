@@ -115,8 +115,10 @@ func (b *blockedCall) received() *rkcyv1.Response {
 
 // await starts the transaction of s as the call b, and returns its outcome. Both results are nil if w ends the wait first.
 func (c *Client) await(ctx context.Context, b *blockedCall, s txn.Step, w waitMode) (*txn.Result, error) {
+	r := Request{Step: s, Caller: txn.Caller(txnctx.CallerOf(ctx)), mode: w}
+	r.Method, r.From = txnctx.OriginOf(ctx)
 	if !s.ReadOnly() && !w.rollBack {
-		if err := c.AwaitTurn(ctx); err != nil {
+		if err := c.awaitTurn(ctx, r); err != nil {
 			return nil, err
 		}
 	}
@@ -129,8 +131,7 @@ func (c *Client) await(ctx context.Context, b *blockedCall, s txn.Step, w waitMo
 		ctx, cancel = context.WithTimeout(ctx, patience)
 		defer cancel()
 	}
-	r := Request{Step: s, Caller: txn.Caller(txnctx.CallerOf(ctx)), timeout: timeout, mode: w}
-	r.Method, r.From = txnctx.OriginOf(ctx)
+	r.timeout = timeout
 	notify, notifies := ctx.Value(submittedKey{}).(func(txn.ID))
 	r.Unshared = notifies || txnctx.RequestOf(ctx) != nil || ctx.Value(unsharedKey{}) != nil
 	if err := c.Start(ctx, &b.Call, &r, b); err != nil {

@@ -3,17 +3,16 @@ package txnsubmit
 import (
 	"bytes"
 	"context"
-	"crypto/rand"
 	"strconv"
 	"sync"
 	"time"
-	"unicode/utf8"
 
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -75,27 +74,48 @@ func (call *Call) Reusable() bool {
 	return call.blocked == nil && call.submitted == nil && call.repeats.request == nil
 }
 
-// firstVisit is a request with the parts of its visit, in one allocation. It is never reused, because a worker may still
-// read it after the call has finished.
+// firstVisit is a request with the parts of its visit, in one allocation. A worker may still read it after the call has
+// finished, so it is reused only once the owner of its partition has confirmed it.
 type firstVisit struct {
 	txnstate.Request
 	client      *Client
+	visit       rkcyv1.Visit
 	txn         rkcyv1.Transaction
 	step        rkcyv1.Step
 	replyTo     rkcyv1.ReplyTo
 	idempotency rkcyv1.Idempotency
 	coordinator rkcyv1.Participant
+	*visitBytes
+}
+
+// visitBytes is never reused, because the effects of a batch refer to it.
+type visitBytes struct {
 	id          txn.ID
 	secret      [secretBytes]byte
 	fingerprint [txnctx.FingerprintBytes]byte
 	signature   txnctx.Signature
 }
 
+// recycle lets another transaction use f.
+func (f *firstVisit) recycle() {
+	c := f.client
+	*f = firstVisit{client: c}
+	c.visits.Put(f)
+}
+
 // Start queues a transaction, which the next Flush sends. Unless Start returns an error, w receives the outcome, possibly
 // before Start returns. ctx carries the trace. The caller may change r and what it refers to afterwards.
 func (c *Client) Start(ctx context.Context, call *Call, r *Request, w Waiter) error {
-	f := &firstVisit{client: c, id: txn.NewID()}
-	if err := c.build(ctx, f, r); err != nil {
+	return c.StartIn(ctx, &Round{}, call, r, w)
+}
+
+// StartIn is like Start for one of several transactions that start together.
+func (c *Client) StartIn(ctx context.Context, round *Round, call *Call, r *Request, w Waiter) error {
+	f := c.visits.Get().(*firstVisit)
+	f.visitBytes = &visitBytes{}
+	round.begin(c.cfg.Now)
+	f.id, f.secret = round.next()
+	if err := c.build(ctx, round, f, r); err != nil {
 		return err
 	}
 	if err := f.setKey(r); err != nil {
@@ -114,7 +134,8 @@ func (c *Client) Start(ctx context.Context, call *Call, r *Request, w Waiter) er
 		call.repeats.request = &f.Request
 	}
 	if submitted := r.Submitted; submitted != nil {
-		call.submitted = sync.OnceFunc(func() { submitted(f.id) })
+		id := f.id
+		call.submitted = sync.OnceFunc(func() { submitted(id) })
 	}
 	var receipt Receipt = call
 	if call.Reusable() {
@@ -135,10 +156,10 @@ func (c *Client) Start(ctx context.Context, call *Call, r *Request, w Waiter) er
 }
 
 // build fills in the transaction of f.
-func (c *Client) build(ctx context.Context, f *firstVisit, r *Request) error {
+func (c *Client) build(ctx context.Context, round *Round, f *firstVisit, r *Request) error {
 	timeout := r.timeout
 	if !r.Deadline.IsZero() {
-		timeout = txnstate.TimeoutWithin(time.Until(r.Deadline))
+		timeout = txnstate.TimeoutWithin(r.Deadline.Sub(round.Began))
 	}
 	if timeout <= 0 {
 		return NotSubmitted(context.DeadlineExceeded)
@@ -146,8 +167,7 @@ func (c *Client) build(ctx context.Context, f *firstVisit, r *Request) error {
 	t := &f.txn
 	t.Id = f.id[:]
 	t.Call = &f.step
-	now := c.cfg.Now()
-	if err := txnstate.InitTransaction(t, r.Step, now, now.Add(timeout)); err != nil {
+	if err := txnstate.InitTransaction(t, r.Step, round.now, round.now.Add(timeout)); err != nil {
 		return err
 	}
 	// The request may outlive its call, so it must share no memory with the caller.
@@ -157,7 +177,6 @@ func (c *Client) build(ctx context.Context, f *firstVisit, r *Request) error {
 	// The secret seeds Tx.Rand. A scheduled call derives its own from it.
 	if r.Step.Function != "" || r.Step.Command == txn.CommandSchedule {
 		t.Secret = f.secret[:]
-		_, _ = rand.Read(f.secret[:]) // never fails
 	}
 	t.Accepted = !r.mode.awaitsOutcome()
 	t.Explain = r.mode.rollBack
@@ -170,7 +189,9 @@ func (c *Client) build(ctx context.Context, f *firstVisit, r *Request) error {
 	txnstate.SetCaller(t, r.Caller)
 	txnstate.Guard(t)
 	t.Headers = txnctx.Headers(ctx)
-	f.Headers = txnctx.RecordHeaders(t.GetHeaders())
+	if t.Headers != nil {
+		f.Headers = txnctx.RecordHeaders(t.GetHeaders())
+	}
 	setSpanTxnID(ctx, f.id)
 	return nil
 }
@@ -209,7 +230,8 @@ func (c *Client) route(f *firstVisit, partitionKey string) (err error) {
 	f.Txn = t
 	f.Target = txnstate.FirstTarget(t, partitionKey, c.cfg.Router)
 	f.CutNumber = c.cutNumber.Load()
-	visit := f.Visit()
+	visit := &f.visit
+	f.FillVisit(visit)
 	f.replyTo.AsksAgain = !c.cfg.RecordReads && txnstate.MayAskAgain(visit)
 	concern, key := txnstate.Destination(visit, c.cfg.Router)
 	f.Topic, f.Partition, err = c.cfg.Router.Route(concern, key)
@@ -224,7 +246,7 @@ func (c *Client) route(f *firstVisit, partitionKey string) (err error) {
 		t.GetRequest(), t.GetCaller(), t.GetCallerName(), t.GetCallerTenant(), f.idempotency.GetKey(),
 		t.GetHeaders()[txnctx.HeaderTracestate],
 	} {
-		if !utf8.ValidString(text) {
+		if text != "" && !wire.IsText(text) {
 			return txn.Errorf(errcode.InvalidArgument, "%q, which describes the request or its caller, is not valid UTF-8", text)
 		}
 	}

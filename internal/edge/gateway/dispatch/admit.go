@@ -134,7 +134,7 @@ func (c *Calls) permit(r *RequestCtx) *status.Status {
 }
 
 // admit checks the role and the limits of an authenticated call, and makes its reservation. A subscription makes its own.
-func (c *Calls) admit(r *RequestCtx) (st *status.Status) {
+func (c *Calls) admit(r *RequestCtx, in *round) (st *status.Status) {
 	if st := c.permit(r); st != nil {
 		return st
 	}
@@ -152,14 +152,20 @@ func (c *Calls) admit(r *RequestCtx) (st *status.Status) {
 	if r.Client.untrusted && tooLarge == nil {
 		cost[admission.Bytes] = requestBytes(r.Target, r.Conn.Codec, r.Body)
 	}
-	r.reservation, st = c.Admission.Reserve(r.Client.Account, cost) // a request that is too large still counts toward the rate
+	if in.admitted.IsZero() {
+		in.admitted = c.Admission.Now()
+	}
+	// A request that is too large still counts toward the rate.
+	r.reservation, st = c.Admission.ReserveAt(r.Client.Account, cost, in.admitted)
 	if st := cmp.Or(tooLarge, st); st != nil {
 		return st
 	}
 	// An end user gets at most the default timeout, because a request keeps its reservation, and its transaction may hold locks.
 	// A route that streams is limited by its Transfer instead, and each of its transactions gets the default timeout.
-	latest := r.Start.Add(c.Config.DefaultTimeout)
-	if r.Client.Caller.EndUser && !r.Target.Transfers && (r.Deadline.IsZero() || r.Deadline.After(latest)) {
+	if !r.Client.Caller.EndUser || r.Target.Transfers {
+		return nil
+	}
+	if latest := r.Start.Add(c.Config.DefaultTimeout); r.Deadline.IsZero() || r.Deadline.After(latest) {
 		r.Deadline = latest
 	}
 	return nil

@@ -25,8 +25,8 @@ const (
 	stageAdmit
 	// stagePlan turns the request into a transaction.
 	stagePlan
-	// stageSubmit gets the outcome of that transaction. A wrapped call instead runs the application's code, which plans and
-	// submits when it likes, and renders what that returns.
+	// stageSubmit gets the outcome of that transaction. A wrapped method instead runs the application's code, which plans and
+	// submits when it likes.
 	stageSubmit
 	// stageRender turns the outcome into the bytes that the client may see.
 	stageRender
@@ -52,12 +52,21 @@ var (
 	submitted = status.New(codes.Internal, "the transaction is submitted")
 )
 
+// round is what the calls share that one goroutine advances without a pause. The zero value is ready to use.
+type round struct {
+	transactions txnsubmit.Round
+	// admitted is the time by Config.Clock, or zero until a call needs it.
+	admitted time.Time
+}
+
 // Call is the entry for unary calls, which have arrived together on conn. Each names its method with Method or Target.
 //
 // If conn has a function for finished calls, Call waits for nothing. Otherwise it may, and the caller gets the results
 // from Wait. Call does not keep the slice.
 func (c *Calls) Call(conn *ConnCtx, calls ...*RequestCtx) {
 	now, on := time.Now(), conn.goroutine()
+	together := round{transactions: txnsubmit.Round{Began: now, Size: len(calls)}}
+	optionless := !conn.hasOptions()
 	var previous *Client
 	var queued *txnsubmit.Client // has transactions to flush
 	hint := true                 // only the first invalid call of a frame can get one
@@ -73,18 +82,22 @@ func (c *Calls) Call(conn *ConnCtx, calls ...*RequestCtx) {
 			c.finish(r, st)
 			continue
 		}
+		r.optionless = optionless && !slices.ContainsFunc(r.Header, isOption)
 		c.Observer.begin(r)
 		if on == shared {
 			r.Client = c.Identity.recognize(r, previous)
 			previous = cmp.Or(r.Client, previous)
 		}
-		if on == shared && r.Target.gen.alwaysWrapped() { // the application's code can ask for its message
+		if on == shared && r.Target.isWrapped() { // the application's code can ask for its message
 			if layer == nil {
 				layer = newMessage(conn)
 			}
 			r.message = layer.retain()
 		}
-		if client := c.advance(r, on); client != nil && client != queued {
+		if on != shared { // its first stages may wait
+			together = round{}
+		}
+		if client := c.advance(r, on, &together); client != nil && client != queued {
 			flush(queued)
 			queued = client
 		}
@@ -94,26 +107,26 @@ func (c *Calls) Call(conn *ConnCtx, calls ...*RequestCtx) {
 }
 
 // advance takes a call through its stages, until it has finished or belongs to another goroutine. If it has queued a
-// transaction, it returns the client that the caller must flush.
-func (c *Calls) advance(r *RequestCtx, on goroutine) (queued *txnsubmit.Client) {
+// transaction, it returns the client that the caller must flush. Only the stages before stageRender need a round.
+func (c *Calls) advance(r *RequestCtx, on goroutine, in *round) (queued *txnsubmit.Client) {
 	for ; ; r.stage++ {
 		var st *status.Status
 		switch r.stage {
 		case stageAuthenticate:
 			st = c.authenticate(r, on)
 		case stageAdmit:
-			st = c.admit(r)
+			st = c.admit(r, in)
 		case stagePlan:
 			st = c.plan(r)
 		case stageSubmit:
-			queued, st = c.submit(r, on)
+			queued, st = c.submit(r, on, in)
 		case stageRender:
 			st = c.render(r, on)
 		}
 		switch {
 		case st == mustWait:
 			r.reusable = false
-			go func() { flush(c.advance(r, own)) }()
+			go func() { flush(c.advance(r, own, &round{})) }()
 			return nil
 		case st == submitted:
 			return queued
@@ -134,7 +147,7 @@ func flush(client *txnsubmit.Client) {
 // has not returned by the end of the grace period, the results are a copy with the error of the context.
 func (r *RequestCtx) Wait() *RequestCtx {
 	ctx := r.Conn.Ctx
-	if r.wrapped && !r.Deadline.IsZero() && r.Conn.goroutine() == borrowed { // a transaction ends at its deadline by itself
+	if r.blocks && !r.Deadline.IsZero() && r.Conn.goroutine() == borrowed { // a transaction ends at its deadline by itself
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithDeadline(ctx, r.Deadline)
 		defer cancel()
@@ -164,7 +177,7 @@ func (c *Calls) Stream(conn *ConnCtx, m *Method, stream grpc.ServerStream) error
 	}
 	st := c.authenticate(r, own)
 	if st == nil {
-		st = c.admit(r)
+		st = c.admit(r, &round{})
 	}
 	if len(r.ResponseHeader) > 0 {
 		_ = stream.SetHeader(ToMetadata(r.ResponseHeader)) // fails only if the call has ended
@@ -187,7 +200,9 @@ func (c *Calls) finish(r *RequestCtx, st *status.Status) {
 		c.Admission.Budget(r.Client.Account).Charge(budget.Bytes(len(r.Body) + len(r.Response)))
 	}
 	// A send queue or a shared run may keep r, but must not keep its whole frame or its result.
-	r.memo.Store(nil)
+	if r.memo.Load() != nil {
+		r.memo.Store(nil)
+	}
 	r.Body, r.transaction = nil, transaction{}
 	if st == nil {
 		st = c.Memory.admitResponse(r)

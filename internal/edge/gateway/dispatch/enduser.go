@@ -28,6 +28,9 @@ type visibility struct {
 // mask returns the response of a unary method as the client of r may see it. An ETag is computed from the result.
 // It blocks only if resolve does, which may be nil.
 func (v *visibility) mask(r *RequestCtx, resolve access.Resolver, response access.Response) (proto.Message, error) {
+	if r.masksSensitive() {
+		return access.MaskSensitive(response.Message), nil
+	}
 	if !r.needsRules() {
 		return response.Message, nil
 	}

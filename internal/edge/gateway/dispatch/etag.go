@@ -184,29 +184,11 @@ func (o *requestOptions) require(step *txn.Step) error {
 	return nil
 }
 
-// remember records the version of the instance that the transaction addressed, from which the ETag
-// is built later.
-func (o *requestOptions) remember(step txn.Step, r *txn.Result) {
-	if v := r.Version; v > 0 {
-		o.mu.Lock()
-		defer o.mu.Unlock()
-		o.version, o.read = v, step.ReadOnly()
-	}
-}
-
-// tagResponse is setTag for the response of a wrapped call.
-func (r *RequestCtx) tagResponse(response proto.Message) error {
-	o := &r.options
+// subject returns the version of the instance that the last transaction has addressed, or 0, and whether that only read.
+func (o *requestOptions) subject() (version uint64, isRead bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if !o.read {
-		response = nil
-	}
-	tag, err := makeTag(o.version, response)
-	if err != nil {
-		return err
-	}
-	return r.setTag(tag, o.read)
+	return o.version, o.read
 }
 
 // CachePolicy lets clients cache a response that has an ETag, but makes them revalidate it.

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 	"weak"
 
@@ -166,7 +167,7 @@ func (b *bench) next() *RequestCtx {
 
 // tookFastPath reports whether a finished call was submitted without the context that a method needs.
 func (r *RequestCtx) tookFastPath() bool {
-	return !r.wrapped && !reflect.ValueOf(r.txn).IsZero()
+	return !r.blocks && !reflect.ValueOf(r.txn).IsZero()
 }
 
 func encode(t testing.TB, m proto.Message) []byte {
@@ -339,9 +340,44 @@ func TestFlowControlWrapsNoCall(t *testing.T) {
 	b.start(&RequestCtx{Method: tradeMethod}, &RequestCtx{Method: tradeMethod})
 	for range 2 {
 		if r := b.next(); r.Status != nil || !r.tookFastPath() {
-			t.Errorf("got %v, wrapped: %v", r.Status, r.wrapped)
+			t.Errorf("got %v, wrapped: %v", r.Status, r.blocks)
 		}
 	}
+}
+
+func TestWriteWaitsForItsTurnWithoutAGoroutine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBench(t)
+		b.response = &rkcyv1.Response{}
+		const spacing, writes = 100 * time.Microsecond, 500
+		if err := b.client.Deliver(encode(t, &rkcyv1.Response{FlowControl: &rkcyv1.FlowControl{SpacingNs: int64(spacing)}})); err != nil {
+			t.Fatal(err)
+		}
+		calls := make([]*RequestCtx, writes)
+		for i := range calls {
+			calls[i] = &RequestCtx{Method: tradeMethod}
+		}
+		before, began := runtime.NumGoroutine(), time.Now()
+		b.start(calls...)
+		if added := runtime.NumGoroutine() - before; added > writes/10 {
+			t.Errorf("%d waiting writes have %d goroutines", writes, added)
+		}
+		last := calls[writes-1]
+		last.Cancel()
+		if last.Status.Code() != codes.Canceled || outcome.IsUnknown(last.Status) {
+			t.Errorf("a write that is canceled before its turn ends with %v", last.Status)
+		}
+		for range writes {
+			if r := b.next(); r != last && r.Status != nil {
+				t.Fatal(r.Status)
+			}
+		}
+		synctest.Wait()
+		took := time.Since(began)
+		if b.added != writes-1 || took < 25*time.Millisecond || took > writes*spacing || b.flushes > writes/10 {
+			t.Errorf("%d writes were submitted in %v, with %d flushes", b.added, took, b.flushes)
+		}
+	})
 }
 
 // The fake worker responds before it confirms the request.
@@ -356,7 +392,7 @@ func TestSubmittedComesOnceBeforeTheResponse(t *testing.T) {
 		}
 	}})
 	if r := b.next(); !r.tookFastPath() || !slices.Equal(ids, []string{lastValue(r.ResponseHeader, TxnIDKey)}) {
-		t.Errorf("%v were submitted, and the response has %v; wrapped: %v", ids, r.ResponseHeader, r.wrapped)
+		t.Errorf("%v were submitted, and the response has %v; wrapped: %v", ids, r.ResponseHeader, r.blocks)
 	}
 }
 

@@ -13,7 +13,6 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
@@ -69,8 +68,8 @@ func (c *Invoker) NewContext(r *RequestCtx) (context.Context, context.CancelFunc
 	return context.WithDeadline(ctx, r.Deadline)
 }
 
-// callHandler runs a wrapped call, and sets its response.
-func (c *Invoker) callHandler(r *RequestCtx) (st *status.Status) {
+// call takes a call that blocks through its last stages, because its response has to be rendered while its context lasts.
+func (c *Invoker) call(r *RequestCtx) (st *status.Status) {
 	defer c.failures.guard(r, &st)
 	ctx, cancel := c.NewContext(r)
 	defer cancel()
@@ -84,37 +83,91 @@ func (c *Invoker) callHandler(r *RequestCtx) (st *status.Status) {
 	if r.Conn.Codec == frame.JSON {
 		ctx = txnsubmit.WithMemo(ctx, &r.memo)
 	}
-	around := func(ctx context.Context, in any, info *grpc.UnaryServerInfo, end grpc.UnaryHandler) (any, error) {
-		ctx, err := c.visibility.withReveal(ctx, r, in)
-		if err != nil {
-			return nil, err
-		}
-		if g := r.Target.gen; g != nil {
-			runner := g.runner
-			if r.mayLease() {
-				runner.leased = r.Target.leased
-			}
-			end = g.handler(runner.Run)
-		}
-		return c.withOptions(ctx, r, in, func(ctx context.Context, in any) (any, error) { return c.intercept(ctx, r, in, info, end) })
+	run := c.callGenerated
+	if r.Target.isWrapped() {
+		run = c.callWrapped
 	}
-	out, err := r.Target.Unary(r.Target.Impl, ctx, r.decodeRequest, around)
-	if err == nil && r.Target.Route {
-		written := RouteCallOf(ctx)
-		r.Response = written.response
-		r.RouteCode = written.Code
-		return nil
-	}
-	if response, ok := out.(proto.Message); err == nil && ok && response.ProtoReflect().IsValid() {
-		r.Response, err = c.encodeResponse(r, response)
-		err = r.Target.responseError(err)
-	} else if err == nil {
-		err = r.Target.responseError(errors.New("the method returned neither a response nor an error"))
+	out, err := run(ctx, r)
+	if err == nil {
+		err = c.respond(r, c.visibility.resolverOf(ctx, r), &out)
 	}
 	if err != nil {
 		return c.failures.fail(ctx, r, err)
 	}
+	if r.Target.Route {
+		written := RouteCallOf(ctx)
+		r.Response, r.RouteCode = written.response, written.Code
+	}
 	return nil
+}
+
+// runnerOf returns the runner for the transaction of a generated method.
+func runnerOf(r *RequestCtx) Runner {
+	runner := r.Target.gen.runner
+	if r.mayLease() {
+		runner.leased = r.Target.leased
+	}
+	return runner
+}
+
+// callGenerated runs the transaction that has been planned for r.
+func (c *Invoker) callGenerated(ctx context.Context, r *RequestCtx) (answer, error) {
+	t := &r.transaction
+	ctx, err := c.visibility.withReveal(ctx, r, t.in)
+	if err != nil {
+		return answer{}, err
+	}
+	return c.withOptions(ctx, r, t.in, func(ctx context.Context) (answer, error) {
+		result, err := runnerOf(r).Run(ctx, t.request.Step)
+		if err := checkResponse(ctx, err); err != nil {
+			return answer{}, err
+		}
+		return c.answerOf(r, result), nil
+	})
+}
+
+// callWrapped decodes the request, and calls the method within the application's interceptors.
+func (c *Invoker) callWrapped(ctx context.Context, r *RequestCtx) (out answer, _ error) {
+	intercepted := false
+	around := func(ctx context.Context, in any, info *grpc.UnaryServerInfo, method grpc.UnaryHandler) (any, error) {
+		intercepted = true
+		ctx, err := c.visibility.withReveal(ctx, r, in)
+		if err != nil {
+			return nil, err
+		}
+		r.options.hasPassword = c.hasPassword(ctx, r.Target, in)
+		settle, err := c.chargeOptionalPassword(r, r.options.hasPassword)
+		if err != nil {
+			return nil, err
+		}
+		defer settle()
+		request, _ := in.(proto.Message)
+		if err := r.prepare(request, nil, RouteCallOf(ctx)); err != nil {
+			return nil, err
+		}
+		if g := r.Target.gen; g != nil {
+			method = g.handler(runnerOf(r).Run)
+		}
+		out, err = c.withOptions(ctx, r, in, func(ctx context.Context) (answer, error) { return c.intercept(ctx, r, in, info, method) })
+		return out.message, err
+	}
+	returned, err := r.Target.Unary(r.Target.Impl, ctx, r.decodeRequest, around)
+	if err == nil && !intercepted { // a grpc.ServiceDesc that is written by hand may ignore its interceptor
+		return r.Target.answerWith(returned)
+	}
+	return out, err
+}
+
+// answerWith returns the answer of a call of m for which the application's code has returned out, and no error.
+func (m *Method) answerWith(out any) (answer, error) {
+	response, ok := out.(proto.Message)
+	switch {
+	case ok && response.ProtoReflect().IsValid():
+		return answer{message: response}, nil
+	case m.Route: // its handler has written the response
+		return answer{}, nil
+	}
+	return answer{}, m.responseError(errors.New("the method returned neither a response nor an error"))
 }
 
 // cancelWith makes r call cancel when its caller stops waiting, or at once if it has.
@@ -127,12 +180,9 @@ func (r *RequestCtx) cancelWith(cancel context.CancelFunc) {
 	}
 }
 
-// intercept calls a method within the application's interceptors. It applies the visibility rules outside them,
-// because they can replace the response.
-func (c *Invoker) intercept(ctx context.Context, r *RequestCtx, in any, info *grpc.UnaryServerInfo, call grpc.UnaryHandler) (any, error) {
-	if masks := r.Target.possibleMasks(access.CallerFrom(ctx), in); masks != "" {
-		ctx = txnctx.WithPossibleMasks(ctx, masks)
-	}
+// intercept calls a method within the application's interceptors. They can replace the response, so the visibility rules
+// apply afterwards.
+func (c *Invoker) intercept(ctx context.Context, r *RequestCtx, in any, info *grpc.UnaryServerInfo, call grpc.UnaryHandler) (answer, error) {
 	call, isAuthorized := c.visibility.watchAuthorized(r, call)
 	end := func(ctx context.Context, in any) (any, error) {
 		headers := r.headerCount()
@@ -149,14 +199,13 @@ func (c *Invoker) intercept(ctx context.Context, r *RequestCtx, in any, info *gr
 		next := end
 		end = func(ctx context.Context, in any) (any, error) { return i(ctx, in, info, next) }
 	}
-	if r.Target.masksFor(r.Client.Caller) && (access.Masks(ctx) || access.HasSecret(r.Target.Output.Descriptor())) {
-		return callMasked(ctx, r.Target, in, end)
-	}
 	out, err := end(ctx, in)
-	if response, ok := out.(proto.Message); ok && err == nil {
-		return c.visibility.mask(r, c.visibility.resolverOf(ctx, r), access.Response{Message: response, Authorized: isAuthorized(response)})
+	if err != nil {
+		return answer{}, err
 	}
-	return out, err
+	a, err := r.Target.answerWith(out)
+	a.authorized = a.message != nil && isAuthorized(a.message)
+	return a, err
 }
 
 // decodeRequest decodes the request into v.

@@ -18,7 +18,7 @@ func TestFingerprint(t *testing.T) {
 	take := func(method string, m proto.Message, more ...string) []byte {
 		t.Helper()
 		r := &RequestCtx{Conn: &ConnCtx{Header: metadata.Pairs(more...)}, Target: &Method{Name: method, Input: m.ProtoReflect().Type()}}
-		out, err := r.fingerprint(m, nil)
+		out, err := r.fingerprint(m, nil, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

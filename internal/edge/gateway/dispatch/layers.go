@@ -9,7 +9,7 @@ import (
 )
 
 // This file provides the three layers of context that package edge describes. Only the application's code can ask for
-// them, so a call on the fast path has none.
+// them, so a call that does not block has none.
 
 // Layer is a connection, a message or a request.
 type Layer struct {

@@ -75,6 +75,8 @@ type Method struct {
 
 	// gen is nil if the method is written by hand.
 	gen *generated
+	// intercepted is true if the application has interceptors for unary methods.
+	intercepted bool
 	// serveStream is Stream within all interceptors.
 	serveStream grpc.StreamHandler
 
@@ -82,6 +84,9 @@ type Method struct {
 	labels      [][]metric.RecordOption // by status code; nil if the method is not measured
 	traffic     methodTraffic
 }
+
+// isWrapped reports whether each call of a unary method runs the application's code: the method itself, or interceptors.
+func (m *Method) isWrapped() bool { return m.gen == nil || m.intercepted }
 
 // MethodTable maps full method names to methods. It does not change after New returns.
 type MethodTable map[string]*Method
@@ -287,7 +292,8 @@ func (c *Calls) Register(list []Service) (*Registrar, error) {
 func (c *Calls) prepare(m *Method) {
 	c.Observer.Prepare(m)
 	if m.Unary != nil {
-		m.gen = newGenerated(m, len(c.Config.Interceptors) > 0)
+		m.gen = newGenerated(m)
+		m.intercepted = len(c.Config.Interceptors) > 0
 		m.leased = c.Config.directReaderOf(m)
 		return
 	}

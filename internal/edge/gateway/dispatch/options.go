@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
@@ -23,8 +22,11 @@ import (
 
 // requestOptions holds what the headers of a unary call ask for, and the state needed to respond to them.
 type requestOptions struct {
-	key                  string // the idempotency key, or ""
-	explain              bool
+	key         string                        // the idempotency key, or ""
+	fingerprint [txnctx.FingerprintBytes]byte // of a request with a key, unless its method is read-only
+	// masks is the argument for txnctx.WithPossibleMasks.
+	masks                string
+	explain, revealed    bool
 	ifMatch, ifNoneMatch *tags // If-Match and If-None-Match; nil if absent
 	async                bool
 	hasWait              bool
@@ -44,8 +46,26 @@ type requestOptions struct {
 
 type requestOptionsKey struct{}
 
-// readOptions validates the options of r, and sets r.options.
+// prepare sets r.options for the request in. If that is nil, body is the request, and must have no unknown fields. route is nil
+// for a method.
+func (r *RequestCtx) prepare(in proto.Message, body []byte, route *RouteCall) error {
+	m, o := r.Target, &r.options
+	err := r.readOptions()
+	if err == nil && o.key != "" && !m.ReadOnly {
+		o.fingerprint, err = r.fingerprint(in, body, route)
+	}
+	if err != nil || in == nil {
+		return err
+	}
+	o.masks = m.possibleMasks(r.Client.Caller, in)
+	return m.skipMasks(r.Client.Caller, in)
+}
+
+// readOptions validates the headers of r.
 func (r *RequestCtx) readOptions() (err error) {
+	if r.optionless {
+		return r.readKey()
+	}
 	o := &r.options
 	on := r.values(ExplainKey)
 	o.explain = len(on) == 1 && on[0] == "true"
@@ -98,25 +118,34 @@ func (o *requestOptions) begin(step *txn.Step) error {
 	return o.effects.begin(*step)
 }
 
-// withOptions calls next with the options in the request's headers, and sets the matching response headers.
-func (c *Invoker) withOptions(ctx context.Context, r *RequestCtx, in any, next grpc.UnaryHandler) (any, error) {
+// end notes the outcome of a transaction for which begin has succeeded. result may be nil.
+func (o *requestOptions) end(ctx context.Context, step *txn.Step, result *txn.Result, err error) {
+	o.effects.end(ctx, *step, err)
+	switch {
+	case err != nil && asksForRetry(err):
+		o.shed.Store(true)
+	case err == nil && result != nil && result.Version > 0: // the ETag is built from it
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		o.version, o.read = result.Version, step.ReadOnly()
+	}
+}
+
+// withOptions calls next in a context with the options of r, and sets the matching response headers. in is the request.
+func (c *Invoker) withOptions(ctx context.Context, r *RequestCtx, in any, next func(context.Context) (answer, error)) (answer, error) {
 	m, o := r.Target, &r.options
-	hasPassword := c.hasPassword(ctx, m, in)
-	settle, err := c.chargeOptionalPassword(r, hasPassword)
-	if err != nil {
-		return nil, err
-	}
-	defer settle()
-	if err := r.readOptions(); err != nil {
-		return nil, err
-	}
-	o.hasPassword = hasPassword
 	if o.explain {
 		ctx = txnctx.WithExplanation(ctx)
 	}
-	ctx, err = r.withKey(ctx, in)
-	if err != nil {
-		return nil, err
+	switch {
+	case o.key == "":
+	case m.ReadOnly: // a retried read returns current data
+		ctx = txnsubmit.WithoutSharing(ctx)
+	default:
+		ctx = txnctx.WithKey(ctx, o.key, o.fingerprint[:])
+	}
+	if o.masks != "" {
+		ctx = txnctx.WithPossibleMasks(ctx, o.masks)
 	}
 	if o.hasWait && !o.async {
 		var cancel context.CancelFunc
@@ -128,63 +157,48 @@ func (c *Invoker) withOptions(ctx context.Context, r *RequestCtx, in any, next g
 		o.lookups = c.runner
 	}
 	// An anonymous user could not look up the outcome, and the write of a request with a password needs runWithPassword.
-	if access.IsAnonymous(r.Client.Caller) || hasPassword {
+	if access.IsAnonymous(r.Client.Caller) || o.hasPassword {
 		o.async = false
 	}
 	c.development.warnOfClosedConcern(ctx, m, in)
-	out, err := next(context.WithValue(ctx, requestOptionsKey{}, o), in)
+	out, err := next(context.WithValue(ctx, requestOptionsKey{}, o))
 	err = txnsubmit.ExplainedBy(ctx, err)
 	// Ask o whether a transaction continues asynchronously. The runner signals that with errAccepted, but the
 	// handler may have replaced that error with another, so the value of err cannot be relied on.
 	if o.reportApplied(ctx) && err != nil {
-		return m.Output.New().Interface(), nil // the error only signals an asynchronous transaction
+		return answer{pending: true}, nil
 	}
 	if err != nil && !m.appliesRules && o.isForeignCommit(ctx, err) { // it may come from the method or from an interceptor
-		return nil, rpcstatus.UnfinishedError{Err: err}
+		return answer{}, rpcstatus.UnfinishedError{Err: err}
 	}
 	if err != nil {
-		return nil, o.effects.qualify(err)
+		return answer{}, o.effects.qualify(err)
 	}
-	if response, ok := out.(proto.Message); ok && response.ProtoReflect().IsValid() {
-		err = r.tagResponse(response)
-	}
-	return out, err
+	return out, nil
 }
 
-// withKey applies the idempotency key of a wrapped call to ctx.
-func (r *RequestCtx) withKey(ctx context.Context, in any) (_ context.Context, err error) {
-	var sum [txnctx.FingerprintBytes]byte
-	switch m := r.Target; {
-	case r.options.key == "":
-		return ctx, nil
-	case m.ReadOnly: // a retried read returns current data
-		return txnsubmit.WithoutSharing(ctx), nil
+// fingerprint returns the fingerprint of a request; see prepare.
+func (r *RequestCtx) fingerprint(in proto.Message, body []byte, route *RouteCall) (sum [txnctx.FingerprintBytes]byte, err error) {
+	m := r.Target
+	switch {
 	case r.options.hasPassword: // nothing of the request may be hashed, because any other field could repeat the password
-		sum = fingerprint(m.Name, []byte("password"), nil)
+		return fingerprint(m.Name, []byte("password"), nil), nil
 	case m.Route:
-		copy(sum[:], RouteCallOf(ctx).fingerprint(m))
-	default:
-		request, _ := in.(proto.Message)
-		sum, err = r.fingerprint(request, nil)
+		copy(sum[:], route.fingerprint(m))
+		return sum, nil
+	case in != nil:
+		body, err = codec.Marshal(txnlimit.WithoutUnknown(in))
+		if err != nil {
+			return sum, err
+		}
 	}
-	return txnctx.WithKey(ctx, r.options.key, sum[:]), err
-}
-
-// fingerprint returns the fingerprint of the request in, or of body if that is nil, which must have no unknown fields.
-func (r *RequestCtx) fingerprint(in proto.Message, body []byte) (none [txnctx.FingerprintBytes]byte, err error) {
 	var conditions []byte
 	for _, key := range [...]string{IfMatchKey, IfNoneMatchKey} {
-		for _, v := range r.values(key) {
+		for _, v := range r.option(key) {
 			conditions = append(conditions, key+v+"\x00"...)
 		}
 	}
-	if in != nil {
-		body, err = codec.Marshal(txnlimit.WithoutUnknown(in))
-		if err != nil {
-			return none, err
-		}
-	}
-	return fingerprint(r.Target.Name, conditions, codec.Canonical(r.Target.Input, body)), nil
+	return fingerprint(m.Name, conditions, codec.Canonical(m.Input, body)), nil
 }
 
 // fingerprint hashes a request's method, conditional headers and canonical body, to detect an idempotency key that is

@@ -182,11 +182,7 @@ func (q *Query) Call(ctx context.Context, resolve access.Resolver, run QueryRunn
 		}
 		return result, nil
 	}
-	show := q.showShared
-	if len(c.interceptors) > 0 || m.masksFor(q.client.Caller) {
-		show = q.showIntercepted
-	}
-	event, err := show(ctx, r, in, follow)
+	event, err := q.show(ctx, r, in, follow)
 	switch {
 	// An error is an event only if a change can end it. That is not true of a refusal before the function, or of an outage.
 	case err != nil && (!followed.Load() || isOutage(rpcstatus.Of(err))):
@@ -211,51 +207,47 @@ type renderedEvent struct {
 	event *Event
 }
 
-// showShared makes the event as a plain call makes its response, and so shares that work with the subscribers who see the same.
-func (q *Query) showShared(ctx context.Context, r *RequestCtx, in proto.Message, follow QueryRunner) (*Event, error) {
-	step, err := q.method.gen.Step(in)
+// answer returns what the method says if follow runs its transaction.
+func (q *Query) answer(ctx context.Context, r *RequestCtx, in proto.Message, follow QueryRunner) (answer, error) {
+	m := q.method
+	if m.isWrapped() { // the interceptors may modify or replace the response, so it is the subscriber's own
+		info := &grpc.UnaryServerInfo{Server: m.Impl, FullMethod: m.Name}
+		return q.invoker.intercept(ctx, r, in, info, m.gen.handler(func(ctx context.Context, step txn.Step) (*txn.Result, error) {
+			result, err := follow(ctx, step)
+			return &txn.Result{Value: result.Value}, err
+		}))
+	}
+	step, err := m.gen.Step(in)
 	if err != nil {
-		return nil, err
+		return answer{}, err
 	}
 	result, err := follow(ctx, step)
-	if err != nil {
-		return nil, err
-	}
 	r.memo.Store(result.Memo)
-	out, err := q.invoker.render(r, r.resolve, &txn.Result{Value: result.Value}, false)
+	return q.invoker.answerOf(r, &txn.Result{Value: result.Value}), err
+}
+
+// show makes the event as a plain call makes its response, and so shares that work with the subscribers who see the same.
+func (q *Query) show(ctx context.Context, r *RequestCtx, in proto.Message, follow QueryRunner) (*Event, error) {
+	a, err := q.answer(ctx, r, in, follow)
 	if err != nil {
 		return nil, err
 	}
-	known, err := txnsubmit.Memoize(result.Memo, eventKey{q.method, crc32.ChecksumIEEE(out.body)}, func() (renderedEvent, error) {
-		event, err := responseEvent(q.method.Output, out.body)
+	out, err := q.invoker.render(r, q.invoker.visibility.resolverOf(ctx, r), &a, 0, false)
+	if err != nil {
+		return nil, err
+	}
+	as := q.method.Output
+	if a.message != nil {
+		as = a.message.ProtoReflect().Type()
+	}
+	known, err := txnsubmit.Memoize(r.memo.Load(), eventKey{q.method, crc32.ChecksumIEEE(out.body)}, func() (renderedEvent, error) {
+		event, err := responseEvent(as, out.body)
 		return renderedEvent{out.body, event}, err
 	})
 	if !bytes.Equal(known.body, out.body) { // another body has that checksum
-		return responseEvent(q.method.Output, out.body)
+		return responseEvent(as, out.body)
 	}
 	return known.event, err
-}
-
-// showIntercepted makes the event from a response of its own, which the interceptors may modify or replace.
-func (q *Query) showIntercepted(ctx context.Context, r *RequestCtx, in proto.Message, follow QueryRunner) (*Event, error) {
-	m := q.method
-	info := &grpc.UnaryServerInfo{Server: m.Impl, FullMethod: m.Name}
-	out, err := q.invoker.intercept(ctx, r, in, info, m.gen.handler(func(ctx context.Context, step txn.Step) (*txn.Result, error) {
-		result, err := follow(ctx, step)
-		return &txn.Result{Value: result.Value}, err
-	}))
-	if err != nil {
-		return nil, err
-	}
-	response, ok := out.(proto.Message)
-	if !ok || !response.ProtoReflect().IsValid() {
-		return nil, ErrNoMessage
-	}
-	body, err := codec.Marshal(response)
-	if err != nil {
-		return nil, err
-	}
-	return responseEvent(response.ProtoReflect().Type(), body)
 }
 
 func responseEvent(t protoreflect.MessageType, body []byte) (*Event, error) {

@@ -2,14 +2,17 @@ package dispatch
 
 import (
 	"crypto/sha256"
+	"errors"
 	"sync/atomic"
 
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -62,7 +65,8 @@ type (
 	resultKey struct {
 		method *Method
 		codec  frame.Codec
-		masked bool
+		// masked is true for an end user, and sensitive if the client must not see sensitive fields.
+		masked, sensitive bool
 	}
 	// renderingKey has the rendering of that result. If that has been masked, sum is the hash of what is left.
 	renderingKey struct {
@@ -76,12 +80,89 @@ type (
 	}
 )
 
-// render turns the result of a call on the fast path into its response. hashed says whether its ETag covers the body.
-func (c *Invoker) render(r *RequestCtx, resolve access.Resolver, result *txn.Result, hashed bool) (rendering, error) {
+// answer is what a method has to say, before it is masked and encoded.
+type answer struct {
+	// value is the encoded result of a transaction, unless the application's code has returned a message.
+	value   []byte
+	message proto.Message
+	// authorized is access.Response.Authorized.
+	authorized bool
+	// pending is true if there is no answer yet, because the transaction continues asynchronously.
+	pending bool
+}
+
+// answerOf returns the answer of a generated method.
+func (c *Invoker) answerOf(r *RequestCtx, result *txn.Result) answer {
+	return answer{value: result.Value, authorized: !result.Repeated && c.visibility.checksMembership(r)}
+}
+
+// render is the last stage of a call.
+func (c *Calls) render(r *RequestCtx, on goroutine) (st *status.Status) {
+	if r.blocks { // see Invoker.call
+		return nil
+	}
+	defer c.failures.guard(r, &st)
+	t := &r.transaction
+	if t.err != nil {
+		return c.fail(r, r.options.effects.qualify(t.err))
+	}
+	out := c.Invoker.answerOf(r, &t.result)
+	err := c.Invoker.respond(r, c.visibility.members.CachedResolver(r.Client.Caller), &out)
+	if err != nil && errors.Is(err, memberships.ErrNotCached) {
+		if on == shared {
+			return mustWait
+		}
+		ctx, cancel := c.Invoker.NewContext(r)
+		defer cancel()
+		r.cancelWith(cancel)
+		err = c.Invoker.respond(r, c.visibility.resolverOf(ctx, r), &out)
+	}
+	if err != nil {
+		return c.fail(r, err)
+	}
+	return nil
+}
+
+// respond sets the response of r and its ETag.
+func (c *Invoker) respond(r *RequestCtx, resolve access.Resolver, a *answer) error {
+	version, isRead := r.options.subject()
+	out, err := c.render(r, resolve, a, version, isRead)
+	if errors.Is(err, memberships.ErrNotCached) { // the caller tries again
+		return err
+	}
+	if err != nil {
+		return r.Target.responseError(err)
+	}
+	r.Response = out.body
+	return r.setTag(out.tag, isRead)
+}
+
+// render turns an answer into what the client of r may see. Its ETag has the version, and covers the body too if hashed is true.
+func (c *Invoker) render(r *RequestCtx, resolve access.Resolver, a *answer, version uint64, hashed bool) (out rendering, err error) {
+	isVerbatim := !r.Client.Caller.EndUser && !r.masksSensitive() && r.Conn.Codec == frame.Proto && (!hashed || version == 0)
+	switch {
+	case a.pending:
+		out.body, err = encodeBody(r.Conn.Codec, r.Target.Output.New().Interface(), c.logger)
+		return out, err
+	case a.message != nil:
+		return c.renderMessage(r, resolve, a, version, hashed)
+	case isVerbatim, r.Target.Route: // the worker's bytes are passed on as they are
+		out.body = a.value
+		if out.body == nil {
+			out.body = []byte{} // a frame must still have a body
+		}
+		out.tag, err = makeTag(version, nil)
+		return out, err
+	}
+	return c.renderValue(r, resolve, a.value, a.authorized, version, hashed)
+}
+
+// renderValue is render for the result of a transaction, which other calls may share.
+func (c *Invoker) renderValue(
+	r *RequestCtx, resolve access.Resolver, value []byte, authorized bool, version uint64, hashed bool,
+) (rendering, error) {
 	memo, caller := r.memo.Load(), r.Client.Caller
-	key := resultKey{r.Target, r.Conn.Codec, caller.EndUser && r.needsRules()}
-	// If the closures referred to result, it would move to the heap in every call, even in one that is not rendered.
-	value, version := result.Value, result.Version
+	key := resultKey{r.Target, r.Conn.Codec, caller.EndUser && r.needsRules(), r.masksSensitive()}
 	shared, err := txnsubmit.Memoize(memo, key, func() (*sharedResult, error) {
 		out := r.Target.Output.New().Interface()
 		if err := codec.UnmarshalTransient(value, out, key.masked); err != nil { // an older program may have stored it
@@ -97,8 +178,7 @@ func (c *Invoker) render(r *RequestCtx, resolve access.Resolver, result *txn.Res
 			return c.encode(key.codec, m, version, hashed)
 		})
 	}
-	response := access.Response{Message: shared.message, Authorized: !result.Repeated && c.visibility.checksMembership(r)}
-	response.Owned = memo == nil
+	response := access.Response{Message: shared.message, Authorized: authorized, Owned: memo == nil}
 	if memo == nil || !key.masked || response.Authorized {
 		out, err := c.visibility.mask(r, resolve, response)
 		if err != nil {
@@ -137,27 +217,38 @@ func (c *Invoker) render(r *RequestCtx, resolve access.Resolver, result *txn.Res
 // encode renders a response that needs no more masking.
 func (c *Invoker) encode(as frame.Codec, m proto.Message, version uint64, hashed bool) (out rendering, err error) {
 	out.body, err = encodeBody(as, m, c.logger)
-	if err != nil || version == 0 {
-		return out, err
+	if err == nil {
+		out.tag, err = tagOf(m, version, hashed)
 	}
-	if !hashed {
-		m = nil
-	}
-	out.tag, err = makeTag(version, m)
 	return out, err
 }
 
-// encodeResponse encodes what a method has returned. If the method has shared a run, other calls may have the same message,
-// and finding that out costs a small part of its JSON.
-func (c *Invoker) encodeResponse(r *RequestCtx, m proto.Message) ([]byte, error) {
+func tagOf(m proto.Message, version uint64, hashed bool) (string, error) {
+	if !hashed {
+		m = nil
+	}
+	return makeTag(version, m)
+}
+
+// renderMessage is render for what the application's code has returned. If that code has shared a run, other calls may have the
+// same message, and finding that out costs a small part of its JSON.
+func (c *Invoker) renderMessage(r *RequestCtx, resolve access.Resolver, a *answer, version uint64, hashed bool) (out rendering, _ error) {
+	m, err := c.visibility.mask(r, resolve, access.Response{Message: a.message, Authorized: a.authorized})
+	if err != nil {
+		return out, err
+	}
 	memo := r.memo.Load()
-	if memo == nil {
-		return encodeBody(r.Conn.Codec, m, c.logger)
+	if memo == nil || r.Conn.Codec != frame.JSON {
+		return c.encode(r.Conn.Codec, m, version, hashed)
 	}
 	raw, err := codec.Marshal(m)
-	if err != nil || r.Conn.Codec != frame.JSON {
-		return raw, err
+	if err != nil {
+		return out, err
 	}
 	key := jsonKey{m.ProtoReflect().Descriptor(), sha256.Sum256(raw)}
-	return txnsubmit.Memoize(memo, key, func() ([]byte, error) { return encodeBody(frame.JSON, m, c.logger) })
+	out.body, err = txnsubmit.Memoize(memo, key, func() ([]byte, error) { return encodeBody(frame.JSON, m, c.logger) })
+	if err == nil {
+		out.tag, err = tagOf(m, version, hashed)
+	}
+	return out, err
 }

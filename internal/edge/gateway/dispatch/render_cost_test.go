@@ -46,7 +46,7 @@ func seatMap(t testing.TB) func(name string, as frame.Codec, memo *txnsubmit.Mem
 	return func(name string, as frame.Codec, memo *txnsubmit.Memo) []byte {
 		r := endUserCall(method, name, as)
 		r.memo.Store(memo)
-		out, err := invoker.render(r, nil, &txn.Result{Value: value}, false)
+		out, err := renderResult(invoker, r, nil, &txn.Result{Value: value})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -93,7 +93,7 @@ func TestSubscribersWhoSeeTheSameShareOneEvent(t *testing.T) {
 	events := map[*Event]int{}
 	for i := range 1000 {
 		name := fmt.Sprint([]string{"holder", "visitor"}[min(i%100, 1)], i)
-		event, err := q.showShared(t.Context(), endUserCall(method, name, frame.Proto), nil,
+		event, err := q.show(t.Context(), endUserCall(method, name, frame.Proto), nil,
 			func(context.Context, txn.Step) (QueryOutcome, error) { return outcome, nil })
 		if err != nil {
 			t.Fatal(err)

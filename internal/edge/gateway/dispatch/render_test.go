@@ -57,7 +57,7 @@ func TestSharedResultIsMaskedForEachCaller(t *testing.T) {
 			for _, name := range []string{"ann", "ann", "bob", "ann", "bob"} {
 				r := endUserCall(method, name, as)
 				r.memo.Store(memo)
-				out, err := invoker.render(r, nil, result, false)
+				out, err := renderResult(invoker, r, nil, result)
 				if err != nil || bytes.Count(out.body, []byte("secret")) != 1 || !bytes.Contains(out.body, []byte("secret of "+name)) {
 					t.Fatalf("%s got %q, %v", name, out.body, err)
 				}
@@ -90,7 +90,7 @@ func TestReadIsMaskedWithTheRoleThatAuthorizedIt(t *testing.T) {
 	} {
 		m := &Method{Output: ledger.ProtoReflect().Type(), ReadOnly: true, crud: c.crud, Impl: generatedService{}}
 		result := &txn.Result{Value: encode(t, ledger), Repeated: c.repeated}
-		out, err := invoker.render(endUserCall(m, "ann", frame.Proto), removed, result, false)
+		out, err := renderResult(invoker, endUserCall(m, "ann", frame.Proto), removed, result)
 		if bytes.Contains(out.body, []byte("shown")) != c.shown || bytes.Contains(out.body, []byte("private")) ||
 			!c.shown && txn.CodeOf(err) != errcode.NotFound {
 			t.Errorf("%+v: got %q, %v", c, out.body, err)
@@ -115,9 +115,13 @@ func TestResponseOfReadWaitsForSlowMembership(t *testing.T) {
 		r := endUserCall(digestMethod(), "ann", frame.Proto)
 		ctx, cancel := context.WithTimeout(txn.WithCaller(t.Context(), r.Client.Caller), 30*time.Second)
 		defer cancel()
-		out, err := invoker.render(r, invoker.visibility.resolverOf(ctx, r), diariesOf(t, "ann"), false)
+		out, err := renderResult(invoker, r, invoker.visibility.resolverOf(ctx, r), diariesOf(t, "ann"))
 		if !bytes.Contains(out.body, []byte("secret of ann")) {
 			t.Errorf("got %q, %v", out.body, err)
 		}
 	})
+}
+
+func renderResult(c *Invoker, r *RequestCtx, resolve access.Resolver, result *txn.Result) (rendering, error) {
+	return c.render(r, resolve, new(c.answerOf(r, result)), 0, false)
 }

@@ -152,15 +152,28 @@ func (c *ConnCtx) values() context.Context {
 // webNames has the spelling in an http.Header of the names that every call looks up, which would otherwise allocate.
 var webNames = map[string]string{
 	IdempotencyKey: "Idempotency-Key", IfMatchKey: "If-Match", IfNoneMatchKey: "If-None-Match", PreferKey: "Prefer",
-	ExplainKey: "Rkcy-Explain", txnctx.HeaderTraceparent: "Traceparent",
+	ExplainKey: "Rkcy-Explain", RevealKey: "Rkcy-Reveal", txnctx.HeaderTraceparent: "Traceparent",
 }
 
 // header returns the values of a header, whose name is in lower case.
 func (c *ConnCtx) header(name string) []string {
-	if c.webHeader != nil {
-		return c.webHeader.Values(cmp.Or(webNames[name], name))
+	if c.webHeader == nil {
+		return c.Header[name]
 	}
-	return c.Header[name]
+	if spelled, known := webNames[name]; known {
+		return c.webHeader[spelled]
+	}
+	return c.webHeader.Values(name)
+}
+
+// optionNames are the headers that every call has to consider, although few have any.
+var optionNames = [...]string{IfMatchKey, IfNoneMatchKey, PreferKey, ExplainKey, RevealKey, txnctx.HeaderTraceparent}
+
+func isOption(f Field) bool { return slices.Contains(optionNames[:], f.Name) }
+
+// hasOptions reports whether the connection gives its calls any option.
+func (c *ConnCtx) hasOptions() bool {
+	return slices.ContainsFunc(optionNames[:], func(name string) bool { return c.header(name) != nil }) || txnctx.HasOptions(c.values())
 }
 
 // Field is a header or a trailer.
@@ -199,8 +212,10 @@ type RequestCtx struct {
 	// Whichever goroutine advances the call owns the fields from here to progress.
 	calls *Calls
 	stage stage
-	// wrapped is true if the method runs like one of gRPC: on a goroutine, with a context and decoded messages.
-	wrapped bool
+	// blocks is the result of needsContext.
+	blocks bool
+	// optionless is true if the call is known to have none of optionNames, and no options in its context.
+	optionless bool
 	// reusable is true if the call comes from NewRequest, and has never had a goroutine, which might still refer to it.
 	reusable bool
 	options  requestOptions
@@ -222,7 +237,7 @@ type RequestCtx struct {
 	RouteCode int
 	// finished, if not nil, is closed when the call has finished.
 	finished chan struct{}
-	// transaction and txn are unused if the call is wrapped.
+	// transaction and txn are unused if the method is wrapped.
 	transaction transaction
 	txn         txnsubmit.Call
 	// memo belongs to the last result that the call has shared with others, until the call has finished.
@@ -235,6 +250,7 @@ type progress struct {
 	// mu guards the other fields, and ResponseHeader and Trailer until ended is set.
 	mu       sync.Mutex
 	ended    bool
+	turn     *txnsubmit.Turn    // the transaction's place in flow control, or nil
 	started  bool               // txn has been started
 	canceled error              // why the caller has stopped waiting, or nil
 	cancel   context.CancelFunc // ends the context of a hand-written method
@@ -261,8 +277,11 @@ func (r *RequestCtx) stopped() error {
 func (r *RequestCtx) abandon(cause error) context.CancelFunc {
 	r.mu.Lock()
 	r.canceled = cause
-	cancel, started := r.cancel, r.started
+	cancel, turn, started := r.cancel, r.turn, r.started
 	r.mu.Unlock()
+	if turn != nil {
+		turn.Cancel(cause)
+	}
 	if started {
 		r.txn.Abandon(cause)
 	}
@@ -272,6 +291,9 @@ func (r *RequestCtx) abandon(cause error) context.CancelFunc {
 // Pending describes the transaction of a finished call if it continues asynchronously, and is nil otherwise. Response
 // is then an empty message.
 func (r *RequestCtx) Pending() *edgev1.Pending {
+	if !r.blocks { // see needsContext
+		return nil
+	}
 	location := lastValue(r.ResponseHeader, LocationKey)
 	if r.Status != nil || location == "" || !strings.HasPrefix(lastValue(r.ResponseHeader, preferenceAppliedKey), respondAsync) {
 		return nil
@@ -299,6 +321,14 @@ func (r *RequestCtx) values(name string) (values []string) {
 		return r.Conn.header(name)
 	}
 	return values
+}
+
+// option is like values for one of optionNames.
+func (r *RequestCtx) option(name string) []string {
+	if r.optionless {
+		return nil
+	}
+	return r.values(name)
 }
 
 // Metadata returns all request headers. The result must not be modified.

@@ -59,9 +59,6 @@ func (r Runner) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
 	}
 	o, _ := ctx.Value(requestOptionsKey{}).(*requestOptions)
 	result, err := r.run(ctx, o, step)
-	if err != nil && o != nil && asksForRetry(err) {
-		o.shed.Store(true)
-	}
 	if err != nil && step.ReadOnly() && txnctx.RequestOf(ctx) != nil {
 		err = unrecorded(err)
 	}
@@ -71,17 +68,21 @@ func (r Runner) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
 	request := LayersFrom(ctx).Request
 	isEarly := request == nil || request.transactions.Add(1) <= maxReportedIDs
 	isOnlyWrite := o != nil && !step.ReadOnly()
-	isLeased := result.ID == txn.ID{}
-	if (isEarly || isOnlyWrite) && !isLeased {
-		setHeader(ctx, TxnIDKey, result.ID.String())
-		if result.Repeated {
-			setHeader(ctx, ReplayedKey, "true")
-		}
-	}
-	if o != nil {
-		o.remember(step, result)
+	if isEarly || isOnlyWrite {
+		reportResult(result, func(name, value string) { setHeader(ctx, name, value) })
 	}
 	return result, nil
+}
+
+// reportResult sets the response headers that name the transaction of a result. A direct read has none.
+func reportResult(result *txn.Result, setHeader func(name, value string)) {
+	if result.ID == (txn.ID{}) {
+		return
+	}
+	setHeader(TxnIDKey, result.ID.String())
+	if result.Repeated {
+		setHeader(ReplayedKey, "true")
+	}
 }
 
 // run applies the options of a request, if there is one, to a transaction and runs it.
@@ -92,7 +93,7 @@ func (r Runner) run(ctx context.Context, o *requestOptions, step txn.Step) (resu
 	if err := o.begin(&step); err != nil {
 		return nil, err
 	}
-	defer func() { o.effects.end(ctx, step, err) }()
+	defer func() { o.end(ctx, &step, result, err) }()
 	if async, ok := r.Runner.(asyncRunner); ok && o.isAsync(ctx, step) {
 		return o.runAsync(ctx, async, step)
 	}

@@ -40,14 +40,18 @@ func (m *Method) masksFor(c txn.Caller) bool {
 	return m.sensitiveCrud != rkcyv1.Crud_CRUD_UNSPECIFIED && !c.EndUser
 }
 
+// masksSensitive reports whether the gateway masks the sensitive fields in the response of r.
+func (r *RequestCtx) masksSensitive() bool {
+	return r.Target.masksFor(r.Client.Caller) && (!r.options.revealed || access.HasSecret(r.Target.Output.Descriptor()))
+}
+
 // mayGetMasksFrom reports whether a caller may have read parts of a request of m masked.
 func (m *Method) mayGetMasksFrom(c txn.Caller) bool { return m.takesMasks && !c.EndUser }
 
 // possibleMasks returns the argument for txnctx.WithPossibleMasks, with which the transactions of a call cannot overwrite a
 // value with such a mask.
-func (m *Method) possibleMasks(c txn.Caller, in any) string {
-	request, ok := in.(proto.Message)
-	if !ok || !m.mayGetMasksFrom(c) {
+func (m *Method) possibleMasks(c txn.Caller, request proto.Message) string {
+	if !m.mayGetMasksFrom(c) {
 		return ""
 	}
 	return access.PossibleMasks(request)
@@ -83,6 +87,7 @@ func (v *visibility) withReveal(ctx context.Context, r *RequestCtx, in any) (con
 	if err := v.audit(ctx, reason, subject); err != nil {
 		return nil, err
 	}
+	r.options.revealed = true
 	return access.WithReveal(ctx), nil
 }
 
@@ -115,20 +120,15 @@ func errRevealInStream() error {
 	return txn.Errorf(errcode.InvalidArgument, "a stream always masks sensitive fields; send %s with a read or a list", RevealKey)
 }
 
-// callMasked calls a crud method for a client that gets its instances masked. If the client writes one back, no mask
-// replaces a value.
-func callMasked(ctx context.Context, m *Method, in any, call func(context.Context, any) (any, error)) (any, error) {
-	if request, ok := in.(proto.Message); ok && m.sensitiveCrud == rkcyv1.Crud_UPDATE {
-		fields := request.ProtoReflect()
-		paths, err := access.UnmaskedPaths(fields.Get(m.Mask.Resource).Message().Interface(), m.Mask.Paths(request))
-		if err != nil {
-			return nil, err
-		}
+// skipMasks changes the request of a client that gets its instances masked. If the client writes one back, no mask replaces a
+// value.
+func (m *Method) skipMasks(c txn.Caller, request proto.Message) error {
+	if !m.masksFor(c) || m.sensitiveCrud != rkcyv1.Crud_UPDATE {
+		return nil
+	}
+	paths, err := access.UnmaskedPaths(request.ProtoReflect().Get(m.Mask.Resource).Message().Interface(), m.Mask.Paths(request))
+	if err == nil {
 		m.Mask.Replace(request, paths)
 	}
-	out, err := call(ctx, in)
-	if response, ok := out.(proto.Message); ok && err == nil && response.ProtoReflect().IsValid() {
-		return access.MaskSensitive(response), nil
-	}
-	return out, err
+	return err
 }

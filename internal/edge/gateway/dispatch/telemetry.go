@@ -70,7 +70,7 @@ const maxTraceState = 512
 
 // begin continues the call's trace or starts a new one, and returns its traceparent to the client.
 func (o Observer) begin(r *RequestCtx) {
-	parent := r.values(txnctx.HeaderTraceparent)
+	parent := r.option(txnctx.HeaderTraceparent)
 	if !o.traces && len(parent) == 0 {
 		return
 	}

@@ -1,0 +1,53 @@
+package txnsubmit
+
+import (
+	"crypto/rand"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+)
+
+const (
+	// idBytes is the number of random bytes in an id, and randomBytes that in a transaction.
+	idBytes     = 8
+	randomBytes = idBytes + secretBytes
+	// drawsAtOnce is the number of transactions whose random bytes a Round reads together.
+	drawsAtOnce = 32
+)
+
+// A Round is a group of transactions that one goroutine starts without a pause, such as those of a frame. They share a
+// reading of the clock, and the calls for random bytes. The zero value is ready to use.
+type Round struct {
+	// Began is when the round began, by time.Now. The default is the start of its first transaction.
+	Began time.Time
+	// Size is the number of transactions to expect.
+	Size int
+
+	// now is Began by Config.Now.
+	now time.Time
+	// random[:unused] has not been handed out.
+	random [drawsAtOnce * randomBytes]byte
+	unused int
+}
+
+func (r *Round) begin(clock func() time.Time) {
+	if r.Began.IsZero() {
+		r.Began = time.Now()
+	}
+	if r.now.IsZero() {
+		r.now = clock()
+	}
+}
+
+// next returns the id and the secret of another transaction.
+func (r *Round) next() (txn.ID, [secretBytes]byte) {
+	if r.unused == 0 {
+		r.unused = min(max(r.Size, 1), drawsAtOnce) * randomBytes
+		_, _ = rand.Read(r.random[:r.unused]) // never fails
+	}
+	r.unused -= randomBytes
+	r.Size--
+	own := r.random[r.unused:]
+	return txnctx.NewID(r.Began, [idBytes]byte(own)), [secretBytes]byte(own[idBytes:])
+}
