@@ -161,14 +161,22 @@ func (r *processorRole) submitLocal(
 	return foreign
 }
 
-// deliverRead implements processor.Config.DeliverRead.
-func (r *processorRole) deliverRead(reply txnstate.Reply) bool {
+// DeliverOwn implements processor.LocalEdge.
+func (r *processorRole) DeliverOwn(reply txnstate.Reply) bool {
 	session := r.edge.Load()
-	if session == nil {
-		return false
-	}
-	return session.DeliverOwn(reply)
+	return session != nil && session.DeliverOwn(reply)
 }
+
+// Hold implements processor.LocalEdge.
+func (r *processorRole) Hold(replies []txnstate.Reply) txnstate.Held {
+	if session := r.edge.Load(); session != nil {
+		return session.Client().Hold(replies)
+	}
+	return txnstate.Held{}
+}
+
+// Forget implements processor.LocalEdge.
+func (r *processorRole) Forget(held txnstate.Held) { r.edge.Load().Client().Forget(held) }
 
 // start starts the components of the processor role.
 func (r *processorRole) start(ctx context.Context, p *process, names topology.Names, c *components) {
@@ -276,7 +284,7 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion, rout
 		LoadTimeout:    r.cfg.LoadTimeout,
 		Tables:         r.targets[primary.GetName()],
 		Relay:          submit.Relay(r.peers),
-		DeliverRead:    r.deliverRead,
+		Edge:           r,
 		LogRouting:     func() bool { return m.State().Current.GetConfig().GetLogRouting() },
 		Workers:        int(limits.GetWorkers()),
 		CacheBytes:     quantity.Size(limits.GetCacheBytes()),

@@ -41,6 +41,7 @@ import (
 //     ordered after those messages.
 //   - A checkpoint covers only delivered batches. All later commits are still in the journal, from
 //     which the next owner sends their effects again. Receivers drop duplicates by sequence number.
+//     The edge of this process holds its own responses until then, so the journal only names them.
 //   - A failed write is never repeated. After a failed append the outcome is unknown, and after a
 //     failed send the log may have a gap. In both cases the worker discards the committer and the
 //     engine, and takes its partitions over from the log, as it would after another worker's crash.
@@ -128,7 +129,7 @@ func (pl *commitPipeline) acquire(ctx context.Context) error {
 		return err
 	}
 	m := pl.member
-	c := newCommitter(m.base, journal, m.fast, m.bulk, pl.relay, pl.reporter.enqueue, m.cfg.DeliverRead)
+	c := newCommitter(m.base, journal, m.fast, m.bulk, pl.relay, pl.reporter.enqueue, m.cfg.Edge)
 	c.chosenFor = first
 	pl.committer.Store(c)
 	return nil

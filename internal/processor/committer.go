@@ -85,8 +85,8 @@ type committer struct {
 	relay      *relay
 	// report passes the cut report of a batch to the cut topic. It must not block.
 	report func(*rkcyv1.CutReport)
-	// deliverRead is Config.DeliverRead.
-	deliverRead func(txnstate.Reply) bool
+	// edge is Config.Edge.
+	edge LocalEdge
 
 	// ctx ends when the committer is closed or fails. Its cause is the failure.
 	ctx  context.Context //nolint:containedctx // this context sets the lifetime of all sends
@@ -131,7 +131,7 @@ type committedBatch struct {
 	batch *engine.Batch
 	// from is the journal offset after the batch.
 	from int64
-	// bytes is the size of the batch's journal record and its unrecorded responses, capped at maxUndeliveredBytes. The
+	// bytes is the size of the batch's journal record and the responses that it omits, capped at maxUndeliveredBytes. The
 	// batch holds that much of the semaphore committer.capacity until it is delivered.
 	bytes int64
 	// relayed is the direct submission of the batch's messages, or nil.
@@ -149,10 +149,10 @@ type committedBatch struct {
 
 func newCommitter(
 	ctx context.Context, journal *journal.Journal, fast, bulk *kafka.Producer, relay *relay, report func(*rkcyv1.CutReport),
-	deliverRead func(txnstate.Reply) bool,
+	edge LocalEdge,
 ) *committer {
 	c := &committer{
-		journal: journal, fast: fast, bulk: bulk, relay: relay, report: report, deliverRead: deliverRead, wake: make(chan struct{}, 1),
+		journal: journal, fast: fast, bulk: bulk, relay: relay, report: report, edge: edge, wake: make(chan struct{}, 1),
 		capacity:     semaphore.NewWeighted(maxUndeliveredBytes),
 		queued:       make(chan struct{}, 1),
 		released:     make(chan *engine.Effects, 8),
@@ -188,10 +188,11 @@ func (c *committer) close() {
 func (c *committer) commit(b *engine.Batch) error {
 	s := &committedBatch{batch: b}
 	if !b.IsEmpty() { // an empty batch still passes through the stages, for its report or its checkpoint
-		b.Offset = c.journal.Next() // lets a takeover recognize a commit that the Kafka client has appended again
+		b.Offset = c.journal.Next()     // lets a takeover recognize a commit that the Kafka client has appended again
+		b.Held = c.edge.Hold(b.Replies) // first, because the next owner can name them as soon as the record is in the log
 		value := b.Marshal(c.buffer[:0])
 		// A share above the semaphore's size could never be acquired.
-		s.bytes = min(int64(len(value)+b.UnrecordedBytes()), maxUndeliveredBytes)
+		s.bytes = min(int64(len(value)+b.OmittedBytes()), maxUndeliveredBytes)
 		// While the brokers take effects more slowly than commits, this blocks, and so bounds the memory.
 		if err := c.capacity.Acquire(c.ctx, s.bytes); err != nil {
 			return c.failure()
@@ -281,7 +282,7 @@ func (c *committer) respond(s *committedBatch) error {
 	if b.Report != nil { // like a response, it states that the markers so far are delivered
 		c.report(b.Report)
 	}
-	switch complete, certain := completeSubmissions(b, c.deliverRead); {
+	switch complete, certain := completeSubmissions(b, c.edge.DeliverOwn); {
 	case !complete: // some edge has no call waiting here, and reads the response topic
 		setTimestamps(b.Responses)
 		s.responses = c.fast.Deliver(c.ctx, logrecord.Aggregate(b.Responses))
@@ -399,6 +400,9 @@ func (c *committer) flushLoop() {
 		var bytes int64
 		for _, s := range batches {
 			bytes += s.bytes
+			if s.batch.Held != (txnstate.Held{}) {
+				c.edge.Forget(s.batch.Held)
+			}
 			select {
 			case c.released <- s.batch.Release(): // the brokers have acknowledged its records, and its submissions are finished
 			default: // the worker has enough spare memory

@@ -59,7 +59,7 @@ func newCommittingWorker(t *testing.T) (*worker, *committer) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := newCommitter(t.Context(), journal, producer, producer, w.pipeline.relay, w.reporter.enqueue, w.cfg.DeliverRead)
+	c := newCommitter(t.Context(), journal, producer, producer, w.pipeline.relay, w.reporter.enqueue, w.cfg.Edge)
 	w.member.fast, w.member.bulk = producer, producer
 	w.pipeline.committer.Store(c)
 	return w, c

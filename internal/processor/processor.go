@@ -126,9 +126,9 @@ type Config struct {
 	// Relay submits messages to the processes that own their partitions, and reports for each record whether its
 	// commit was confirmed. It must return when ctx ends. Default: messages for other processes go through the log.
 	Relay func(ctx context.Context, records []logrecord.Record) (committed []bool)
-	// DeliverRead passes an unrecorded response to its edge if that is in this process, and reports whether it is. It
-	// must not block. Default: a response that no submission awaits goes through the log.
-	DeliverRead func(txnstate.Reply) bool
+	// Edge is the edge of this process. Without it, the journal has every recorded response, and an unrecorded one that no
+	// submission awaits goes through the log.
+	Edge LocalEdge
 	// LogRouting reports whether transactions must travel through the process topics; see engine.Input.LogRouting. It is
 	// called before each step of an engine. Default: false.
 	LogRouting func() bool
@@ -207,8 +207,8 @@ func (c Config) WithDefaults() Config {
 	if c.Position == nil {
 		c.Position = func() *storageapi.Position { return nil }
 	}
-	if c.DeliverRead == nil {
-		c.DeliverRead = func(txnstate.Reply) bool { return false }
+	if c.Edge == nil {
+		c.Edge = noEdge{}
 	}
 	if c.LogRouting == nil {
 		c.LogRouting = func() bool { return false }

@@ -202,6 +202,7 @@ func (r *rig) config(session time.Duration) Config {
 		Stream: r.cfg, Group: r.prefix + ".process", TargetGroup: r.prefix + ".storage",
 		ResponseTopic: r.prefix + ".response", CutTopic: r.prefix + ".cut", Router: r, Functions: r.functions,
 		Loader: emptyDatabase{}, SessionTimeout: session, Logger: r.cfg.Logger, Pauses: r.pauses.Load, Relay: r.relay,
+		Edge:      holdingEdge{r.client},
 		SlotTopic: func() string { return r.slotTopic(r.slots.Load()) },
 		Journal:   func(_ string, partition int32) logrecord.TopicPartition { return r.partitionsOf("journal")[partition] },
 		Concerns: []Served{{

@@ -260,7 +260,7 @@ func failSubmissions(b *engine.Batch, err error) {
 // acknowledged. Each edge receives its responses once, with its first submission. The results
 // report whether all responses of the batch were returned this way, and whether those are certain to arrive.
 //
-// An unrecorded response that has no submission to travel with is offered to the function local; see Config.DeliverRead.
+// An unrecorded response that has no submission to travel with is offered to the function local; see LocalEdge.
 // Only if both routes fail does it stay in b.Responses. It needs no copy in the log, because its edge asks again.
 func completeSubmissions(b *engine.Batch, local func(txnstate.Reply) bool) (all, certain bool) {
 	responses := map[uint64][]txnstate.Reply{}

@@ -431,7 +431,7 @@ func (w *worker) startCommit(checkpoint bool) {
 		// Even an empty batch then goes through the pipeline, because its report must follow the earlier messages.
 		w.reporter.lastReport = time.Now()
 	} else if b.IsEmpty() && !checkpoint {
-		completeSubmissions(b, w.cfg.DeliverRead) // any submissions in an empty batch are duplicates of committed ones
+		completeSubmissions(b, w.cfg.Edge.DeliverOwn) // any submissions in an empty batch are duplicates of committed ones
 		w.engine.Committed()
 		return
 	}

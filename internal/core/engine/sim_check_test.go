@@ -456,6 +456,7 @@ func TestSimulationFinds(t *testing.T) {
 		"false acknowledgements are trusted":   func(s *sim) { s.env.trustAcks = true },
 		"writers are forgotten after 48 hours": func(s *sim) { s.longRun(true); s.env.forgetWriters = true },
 		"reads answered before the append":     func(s *sim) { s.readOften(); s.unrecorded.early = true },
+		"held responses that are dropped":      func(s *sim) { s.edge.held.dropped = true },
 		"lost reads that are not asked again":  func(s *sim) { s.unrecorded.silent = true },
 		"responses before messages": func(s *sim) {
 			s.edge.plain, s.edge.readers, s.bugs.earlyResponses, s.bugs.indirect, s.database.fast = true, true, true, true, true

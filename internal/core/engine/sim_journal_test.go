@@ -86,6 +86,7 @@ func (cl *simCluster) appendFlight(w *simWorker, calm bool) bool {
 	resumed := w.records != nil
 	if !resumed {
 		b.Offset = w.next
+		cl.sim.edge.hold(b)
 		value := b.Marshal(nil)
 		cl.sim.checker.checkSizes(b, value)
 		cl.sim.noteUnrecorded(b, value)

@@ -161,6 +161,7 @@ type simEdge struct {
 	// If retries is true, most requests are retries, and position requests follow them; see sim.retryEagerly.
 	retries bool
 
+	held  simHeld
 	lanes map[logrecord.TopicPartition]*simLane
 	txns  map[txn.ID]*simTxn
 	// These list, in order of submission, all transactions and those with an idempotency key.
@@ -680,6 +681,10 @@ func (ed *simEdge) respond(value []byte) {
 	r := &rkcyv1.Response{}
 	ed.sim.unmarshal(value, r)
 	ed.knownCutNumber = max(ed.knownCutNumber, r.GetCutNumber())
+	if r.GetHeld() != 0 {
+		ed.deliverHeld(r.GetHeld())
+		return
+	}
 	if r.GetThrottle() != nil {
 		return
 	}

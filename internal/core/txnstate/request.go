@@ -97,6 +97,13 @@ type Reply struct {
 	Committed *Committed
 }
 
+// Held names the replies of a batch that an edge keeps until it learns that the batch has committed. The zero value names
+// none. See docs/design/messages.md#held-responses.
+type Held struct{ Edge, Number uint64 }
+
+// Covers reports whether a reply of the batch is among those that are held.
+func (h Held) Covers(r *Reply) bool { return h.Number != 0 && r.Edge == h.Edge && !r.Unrecorded }
+
 // Committed is what an edge needs from the response to a committed transaction.
 type Committed struct {
 	Result    txn.Result

@@ -242,6 +242,10 @@ func instancesOf(steps []*rkcyv1.Step) []instance {
 }
 
 func (d *Decoder) response(e *Record, m *rkcyv1.Response) {
+	if m.GetHeld() != 0 {
+		e.What, e.Text = "response", "the responses of a batch, which their edge holds"
+		return
+	}
 	e.What, e.TxnId, e.Text = "response", idText(m.GetTxnId()), outcomeText(m)
 	if m.GetError() != nil {
 		e.What = "error"

@@ -116,6 +116,7 @@ type Client struct {
 	// inFlight is the length of waiting.
 	inFlight atomic.Int64
 	flow     flowGate
+	held     heldReplies
 
 	mu      sync.Mutex
 	waiting map[txn.ID]*Call
@@ -215,6 +216,9 @@ func (c *Client) Deliver(value []byte) error {
 	}
 	if r.GetEdge() != c.cfg.EdgeID {
 		return nil
+	}
+	if r.GetHeld() != 0 {
+		return c.deliverHeld(r.GetHeld())
 	}
 	if throttle := r.GetThrottle(); throttle != nil {
 		if c.cfg.OnThrottle != nil {

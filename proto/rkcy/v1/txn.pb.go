@@ -5383,7 +5383,10 @@ type Response struct {
 	// If set, the reply comes from the primary's storage worker and is addressed to all edges. txn_id is all zeros.
 	FlowControl *FlowControl `protobuf:"bytes,27,opt,name=flow_control,json=flowControl,proto3" json:"flow_control,omitempty"`
 	// Set if Transaction.live is.
-	Reads         *ReadSet `protobuf:"bytes,28,opt,name=reads,proto3" json:"reads,omitempty"`
+	Reads *ReadSet `protobuf:"bytes,28,opt,name=reads,proto3" json:"reads,omitempty"`
+	// If not 0, the reply stands for the responses of a committed batch, which its edge holds under this number. txn_id is
+	// all zeros.
+	Held          uint64 `protobuf:"varint,29,opt,name=held,proto3" json:"held,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5612,6 +5615,13 @@ func (x *Response) GetReads() *ReadSet {
 		return x.Reads
 	}
 	return nil
+}
+
+func (x *Response) GetHeld() uint64 {
+	if x != nil {
+		return x.Held
+	}
+	return 0
 }
 
 // FlowControl tells the edges that the primary database has a backlog. Jobs and index builds yield while it applies.
@@ -6623,7 +6633,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
-	"\x05value\x18\x04 \x01(\fR\x05value\"\x9b\a\n" +
+	"\x05value\x18\x04 \x01(\fR\x05value\"\xaf\a\n" +
 	"\bResponse\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x12\n" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12$\n" +
@@ -6654,7 +6664,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\bthrottle\x18\x19 \x01(\v2\x11.rkcy.v1.ThrottleR\bthrottle\x12#\n" +
 	"\rstaff_message\x18\x1a \x01(\tR\fstaffMessage\x127\n" +
 	"\fflow_control\x18\x1b \x01(\v2\x14.rkcy.v1.FlowControlR\vflowControl\x12&\n" +
-	"\x05reads\x18\x1c \x01(\v2\x10.rkcy.v1.ReadSetR\x05reads\",\n" +
+	"\x05reads\x18\x1c \x01(\v2\x10.rkcy.v1.ReadSetR\x05reads\x12\x12\n" +
+	"\x04held\x18\x1d \x01(\x04R\x04held\",\n" +
 	"\vFlowControl\x12\x1d\n" +
 	"\n" +
 	"spacing_ns\x18\x01 \x01(\x03R\tspacingNs\"\x83\x01\n" +

@@ -11508,6 +11508,9 @@ func (m *Response) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Po
 			}
 		}
 	}
+	if m.Held != 0 {
+		p = wire.Number(wire.Fixed16(p, 0x01e8), uint64(m.Held))
+	}
 	return p
 }
 
@@ -11598,6 +11601,9 @@ func (m *Response) SizeWire(o wire.Mode) (n int) {
 	}
 	if m.Reads != nil {
 		n += 2 + protowire.SizeBytes(m.Reads.SizeWire(o))
+	}
+	if m.Held != 0 {
+		n += 2 + protowire.SizeVarint(uint64(m.Held))
 	}
 	return n + len(m.unknownFields)
 }
@@ -11832,6 +11838,11 @@ func (m *Response) mergeWire(h *wire.Heap, s string, o wire.Mode) *Response {
 			}
 			t = wire.Peek(s, i)
 		}
+		if t == 0x01e8 {
+			v, after := wire.ReadNumber(s, i+2)
+			m.Held, i = uint64(v), after
+			t = wire.Peek(s, i)
+		}
 	}
 	return m
 }
@@ -11858,8 +11869,9 @@ func (m *Response) copyWire(h *wire.Heap, o wire.Mode) *Response {
 	c.AsCaller = m.AsCaller
 	c.Outline = m.Outline
 	c.StaffMessage = m.StaffMessage
+	c.Held = m.Held
 	if o.Examines() {
-		h.Count(6*len(m.Cached) + 6*len(m.Commits) + 190)
+		h.Count(6*len(m.Cached) + 6*len(m.Commits) + 202)
 		if c.Function != "" && !h.Examine(&c.Function, o) {
 			return nil
 		}
@@ -11974,6 +11986,7 @@ func (m *Response) equalWire(c *Response) bool {
 		m.StaffMessage == c.StaffMessage &&
 		m.FlowControl.equalWire(c.FlowControl) &&
 		m.Reads.equalWire(c.Reads) &&
+		m.Held == c.Held &&
 		string(m.unknownFields) == string(c.unknownFields)
 }
 

@@ -41,7 +41,7 @@ func newCluster(w *Workload, r *router, configure func(*engine.Config)) (*cluste
 		if configure != nil {
 			configure(&cfg)
 		}
-		c.workers = append(c.workers, &worker{engine: engine.New(cfg), observer: o, database: c.database})
+		c.workers = append(c.workers, &worker{engine: engine.New(cfg), observer: o, database: c.database, hasEdge: !w.Tunnel})
 	}
 	for _, d := range concerns {
 		for _, tp := range logrecord.Partitions(d.Name, partitions) {

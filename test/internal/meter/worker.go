@@ -7,6 +7,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 )
 
 // storageSuffix turns the name of a process topic into that of its storage topic.
@@ -17,6 +18,8 @@ type worker struct {
 	engine   *engine.Engine
 	observer *observer
 	database *database
+	// hasEdge is true if the edge is in the worker's process.
+	hasEdge bool
 
 	// These fields are the input of the next iteration.
 	requests, relayed []*engine.Submission
@@ -60,6 +63,9 @@ func (w *worker) iterate(now func() time.Time) (b *engine.Batch, declined []*eng
 	}
 	w.observer.endBatch()
 	if !b.IsEmpty() {
+		if w.hasEdge {
+			b.Held = txnstate.Held{Edge: edgeID, Number: 1}
+		}
 		w.journal = b.Marshal(w.journal[:0])
 	}
 	if calls := w.engine.Committed(); len(calls) > 0 {
