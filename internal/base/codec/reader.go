@@ -45,7 +45,7 @@ func longFieldAt(message string, i int) (tag uint64, start, end int) {
 			start, end = end, end+int(min(n, uint64(len(message))))
 		}
 	} else {
-		rest := unsafe.Slice(unsafe.StringData(message), len(message))[start:] //nolint:gosec // it is only read
+		rest := unsafe.Slice(unsafe.StringData(message), len(message))[start:] // it is only read
 		end = start + protowire.ConsumeFieldValue(protowire.Number(tag>>3), protowire.Type(tag&7), rest)
 	}
 	if end < start || end > len(message) {

@@ -100,7 +100,7 @@ func (d *directRun) Result(s *rkcyv1.Step) proto.Message {
 }
 
 func isSameMemory(a, b []byte) bool {
-	return unsafe.SliceData(a) == unsafe.SliceData(b) && len(a) == len(b) && len(a) > 0
+	return unsafe.SliceData(a) == unsafe.SliceData(b) && len(a) == len(b) && len(a) > 0 //nolint:gosec // only compares addresses
 }
 
 // obstacle returns why the run cannot end its transaction with the given outcome, or else PathDirect.

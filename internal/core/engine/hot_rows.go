@@ -47,7 +47,7 @@ type hotRow struct {
 func (h *hotRows) slot(key string) *hotRow {
 	n := len(key)
 	hash := uint64(n)
-	switch raw := unsafe.Slice(unsafe.StringData(key), n); {
+	switch raw := unsafe.Slice(unsafe.StringData(key), n); { //nolint:gosec // it is only read
 	case n >= 8:
 		hash += binary.LittleEndian.Uint64(raw[n-8:]) + 31*binary.LittleEndian.Uint64(raw)
 	case n >= 4:

@@ -13,7 +13,7 @@ var lastTick atomic.Uint64
 // caller, who can get them for many ids at once.
 func NewID(now time.Time, random [8]byte) (id [16]byte) {
 	const msNanos = uint64(time.Millisecond)
-	nanos := uint64(now.UnixNano()) //nolint:forbidigo // a reading of the clock
+	nanos := uint64(now.UnixNano())
 	tick := nanos/msNanos<<12 | nanos%msNanos>>8
 	for {
 		last := lastTick.Load()

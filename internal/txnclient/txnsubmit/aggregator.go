@@ -19,7 +19,8 @@ import (
 
 // Owner is a function that sends batches of requests directly to the workers that own their partitions, bypassing the
 // log. It must not block. Within a bounded time, it must call done once for each batch, on any goroutine. If err is nil,
-// batch i has taken effect, and nothing may read its messages any more. After any error other than txnstate.ErrNotTaken, the outcome is unknown.
+// batch i has taken effect, and nothing may read its messages any more. After any error other than
+// txnstate.ErrNotTaken, the outcome is unknown.
 type Owner func(batches []txnstate.Requests, done func(i int, err error))
 
 // Log is the route of the requests that no owner confirms. *kafka.Producer implements it.

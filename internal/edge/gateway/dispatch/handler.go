@@ -182,7 +182,9 @@ func (r *RequestCtx) cancelWith(cancel context.CancelFunc) {
 
 // intercept calls a method within the application's interceptors. They can replace the response, so the visibility rules
 // apply afterwards.
-func (c *Invoker) intercept(ctx context.Context, r *RequestCtx, in any, info *grpc.UnaryServerInfo, call grpc.UnaryHandler) (answer, error) {
+func (c *Invoker) intercept(
+	ctx context.Context, r *RequestCtx, in any, info *grpc.UnaryServerInfo, call grpc.UnaryHandler,
+) (answer, error) {
 	call, isAuthorized := c.visibility.watchAuthorized(r, call)
 	end := func(ctx context.Context, in any) (any, error) {
 		headers := r.headerCount()
