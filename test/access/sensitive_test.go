@@ -263,6 +263,20 @@ func masksAreNotStored(t *testing.T, w *world) {
 	want.Salary = 0
 	update(&payrollv1.Employee{}, codes.OK, "salary")
 
+	// An admin who sees the real values means a zero, but only if the reveal is granted.
+	want.Salary = 5
+	update(&payrollv1.Employee{Salary: 5}, codes.OK, "salary")
+	cleared := &payrollv1.UpdateEmployeeRequest{
+		Employee: &payrollv1.Employee{Id: "e3", Title: want.GetTitle()}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"title", "salary"}},
+	}
+	if _, st := w.grpc(t, submitter, payrollv1.Payroll_UpdateEmployee_FullMethodName, cleared, edge.RevealKey, "a fix"); st.Err() == nil {
+		t.Error("a submitter may reveal")
+	}
+	check("a refused reveal")
+	_, st := w.grpc(t, w.staff(auth.Admin), payrollv1.Payroll_UpdateEmployee_FullMethodName, cleared, edge.RevealKey, "a fix")
+	want.Salary = 0
+	check("a revealed update, which ended with " + st.String())
+
 	// The application's own code may copy a mask from its request.
 	for _, step := range []txn.TypedStep[*payrollv1.Employee]{
 		payrollv1.EmployeeCreate(&payrollv1.Employee{Id: "e4", TaxNumber: sensitive.MaskText}),

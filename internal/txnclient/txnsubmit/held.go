@@ -2,6 +2,7 @@ package txnsubmit
 
 import (
 	"errors"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -77,13 +78,19 @@ func (c *Client) deliverHeld(number uint64) (err error) {
 func (c *Client) sweepHeld() {
 	h := &c.held
 	h.mu.Lock()
-	defer h.mu.Unlock()
-	for number, replies := range h.batches {
-		if number <= h.old && !slices.ContainsFunc(replies, c.awaits) {
+	numbers, old := slices.Collect(maps.Keys(h.batches)), h.old
+	h.old = h.last
+	h.mu.Unlock()
+	for _, number := range numbers {
+		h.mu.Lock() // for one batch at a time, because commits wait for it
+		if number <= old && !slices.ContainsFunc(h.batches[number], c.awaits) {
 			delete(h.batches, number)
 		}
+		h.mu.Unlock()
 	}
-	h.old, h.sweeper = h.last, nil
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.sweeper = nil
 	if len(h.batches) > 0 {
 		h.sweeper = time.AfterFunc(heldSweep, c.sweepHeld)
 	}

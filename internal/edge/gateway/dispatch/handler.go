@@ -128,9 +128,7 @@ func (c *Invoker) callGenerated(ctx context.Context, r *RequestCtx) (answer, err
 
 // callWrapped decodes the request, and calls the method within the application's interceptors.
 func (c *Invoker) callWrapped(ctx context.Context, r *RequestCtx) (out answer, _ error) {
-	intercepted := false
 	around := func(ctx context.Context, in any, info *grpc.UnaryServerInfo, method grpc.UnaryHandler) (any, error) {
-		intercepted = true
 		ctx, err := c.visibility.withReveal(ctx, r, in)
 		if err != nil {
 			return nil, err
@@ -152,7 +150,8 @@ func (c *Invoker) callWrapped(ctx context.Context, r *RequestCtx) (out answer, _
 		return out.message, err
 	}
 	returned, err := r.Target.Unary(r.Target.Impl, ctx, r.decodeRequest, around)
-	if err == nil && !intercepted { // a grpc.ServiceDesc that is written by hand may ignore its interceptor
+	// A grpc.ServiceDesc that is written by hand may ignore its interceptor, or what that returns.
+	if err == nil && !out.pending && (out.message == nil || returned != any(out.message)) {
 		return r.Target.answerWith(returned)
 	}
 	return out, err

@@ -58,7 +58,7 @@ func (r *RequestCtx) prepare(in proto.Message, body []byte, route *RouteCall) er
 		return err
 	}
 	o.masks = m.possibleMasks(r.Client.Caller, in)
-	return m.skipMasks(r.Client.Caller, in)
+	return r.skipMasks(in)
 }
 
 // readOptions validates the headers of r.

@@ -41,8 +41,10 @@ func (m *Method) masksFor(c txn.Caller) bool {
 }
 
 // masksSensitive reports whether the gateway masks the sensitive fields in the response of r.
-func (r *RequestCtx) masksSensitive() bool {
-	return r.Target.masksFor(r.Client.Caller) && (!r.options.revealed || access.HasSecret(r.Target.Output.Descriptor()))
+func (r *RequestCtx) masksSensitive() bool { return r.masksWith(r.options.revealed) }
+
+func (r *RequestCtx) masksWith(reveal bool) bool {
+	return r.Target.masksFor(r.Client.Caller) && (!reveal || access.HasSecret(r.Target.Output.Descriptor()))
 }
 
 // mayGetMasksFrom reports whether a caller may have read parts of a request of m masked.
@@ -122,8 +124,10 @@ func errRevealInStream() error {
 
 // skipMasks changes the request of a client that gets its instances masked. If the client writes one back, no mask replaces a
 // value.
-func (m *Method) skipMasks(c txn.Caller, request proto.Message) error {
-	if !m.masksFor(c) || m.sensitiveCrud != rkcyv1.Crud_UPDATE {
+func (r *RequestCtx) skipMasks(request proto.Message) error {
+	m := r.Target
+	// The header suffices, because a call whose reveal is refused submits nothing.
+	if m.sensitiveCrud != rkcyv1.Crud_UPDATE || !r.masksWith(len(r.option(RevealKey)) > 0) {
 		return nil
 	}
 	paths, err := access.UnmaskedPaths(request.ProtoReflect().Get(m.Mask.Resource).Message().Interface(), m.Mask.Paths(request))
