@@ -55,7 +55,7 @@ func TestJournalNamesHeldResponsesOnce(t *testing.T) {
 	}
 	notice := marshal(&rkcyv1.Response{TxnId: make([]byte, 16), Edge: local, Held: 7})
 	got := tail.Responses[0].Split()
-	if len(got) != 2 || got[0].Topic != "response" || !bytes.Equal(got[0].Value, notice) || string(got[1].Value) != "another edge's" {
+	if len(got) != 2 || got[1].Topic != "response" || !bytes.Equal(got[1].Value, notice) || string(got[0].Value) != "another edge's" {
 		t.Errorf("the next owner would send %v", got)
 	}
 }
