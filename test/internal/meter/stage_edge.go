@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync"
 
 	rpgedge "github.com/rocketcycle/rocketcycle/examples/rpg/edge"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
@@ -75,10 +76,12 @@ func newEdgeServer(owner *instantOwner) (_ *server.Server, err error) {
 	return server.New(cfg, rpgedge.Services()...)
 }
 
-// instantOwner commits every request with the same result. Each caller has one connection, so its calls do not overlap.
+// instantOwner commits every request with the same result.
 type instantOwner struct {
-	client       *txnsubmit.Client
-	result       []byte
+	client *txnsubmit.Client
+	result []byte
+
+	mu           sync.Mutex
 	committed    txnstate.Committed
 	transactions int
 }
@@ -86,11 +89,13 @@ type instantOwner struct {
 // run is a txnsubmit.Owner.
 func (o *instantOwner) run(batches []txnstate.Requests, done func(i int, err error)) {
 	for i, requests := range batches {
+		o.mu.Lock()
 		for _, r := range requests {
 			o.transactions++
 			o.committed.Result = txn.Result{ID: txn.ID(r.Txn.GetId()), Attempts: 1, Value: o.result}
 			_ = o.client.DeliverReply(txnstate.Reply{Committed: &o.committed}) // fails only for an encoded reply
 		}
+		o.mu.Unlock()
 		done(i, nil)
 	}
 }
