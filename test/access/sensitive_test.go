@@ -267,7 +267,8 @@ func masksAreNotStored(t *testing.T, w *world) {
 	want.Salary = 5
 	update(&payrollv1.Employee{Salary: 5}, codes.OK, "salary")
 	cleared := &payrollv1.UpdateEmployeeRequest{
-		Employee: &payrollv1.Employee{Id: "e3", Title: want.GetTitle()}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"title", "salary"}},
+		Employee:   &payrollv1.Employee{Id: "e3", Title: want.GetTitle()},
+		UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"title", "salary"}},
 	}
 	if _, st := w.grpc(t, submitter, payrollv1.Payroll_UpdateEmployee_FullMethodName, cleared, edge.RevealKey, "a fix"); st.Err() == nil {
 		t.Error("a submitter may reveal")

@@ -53,7 +53,8 @@ func openStream(ctx context.Context, edge *server.Server) (caller, error) {
 	return func(n int) (func() error, error) {
 		frames := make([]frame.Raw, n/concurrentTrades)
 		for i := range n {
-			r := frame.Request{ID: strconv.Itoa(i), Method: tradeMethod, Key: newRequestKey(), Timeout: patience, Body: encode(tradeRequest())}
+			r := frame.Request{ID: strconv.Itoa(i), Method: tradeMethod, Key: newRequestKey(), Timeout: patience}
+			r.Body = encode(tradeRequest())
 			frames[i/concurrentTrades] = frame.AppendRequest(frames[i/concurrentTrades], &r)
 		}
 		return func() error { return exchangeFrames(stream, frames) }, nil
@@ -107,7 +108,7 @@ func openClient(ctx context.Context, edge *server.Server) (caller, error) {
 // openSocket returns a caller that sends one trade at a time on a WebSocket, in JSON, as a browser does.
 func openSocket(ctx context.Context, edge *server.Server) (caller, error) {
 	options := &websocket.DialOptions{Subprotocols: []string{frame.SubprotocolJSON}}
-	socket, _, err := websocket.Dial(ctx, "ws://"+edge.HTTPAddr()+"/v1/ws", options) //nolint:bodyclose // the socket owns the body
+	socket, _, err := websocket.Dial(ctx, "ws://"+edge.HTTPAddr()+"/v1/ws", options)
 	if err != nil {
 		return nil, err
 	}
