@@ -181,7 +181,7 @@ func (t *Ticket[K]) LeaveLine() {
 		delete(q.lines, t.caller)
 		return
 	}
-	q.lines[t.caller] = without(line, i)
+	q.lines[t.caller] = Without(line, i)
 }
 
 // LeavePlace passes the place on, or stops waiting for one. It keeps the turn. The ticket cannot get another place.
@@ -191,10 +191,10 @@ func (t *Ticket[K]) LeavePlace() {
 	defer q.mu.Unlock()
 	switch {
 	case t.state == asking:
-		q.asking = without(q.asking, slices.Index(q.asking, t))
+		q.asking = Without(q.asking, slices.Index(q.asking, t))
 	case t.state == placed && len(q.asking) > 0:
 		next := q.asking[0]
-		q.asking = without(q.asking, 0)
+		q.asking = Without(q.asking, 0)
 		next.state = placed
 		close(next.place)
 	case t.state == placed:
@@ -203,8 +203,8 @@ func (t *Ticket[K]) LeavePlace() {
 	t.state = gone
 }
 
-// without removes the element at index i. It moves those before it, because tickets usually leave near the front.
-func without[T any](list []*T, i int) []*T {
+// Without removes the element at index i of a queue. It moves those before it, because elements usually leave near the front.
+func Without[T any](list []*T, i int) []*T {
 	copy(list[1:], list[:i])
 	list[0] = nil
 	return list[1:]

@@ -97,12 +97,15 @@ type Reply struct {
 	Committed *Committed
 }
 
+// IsRecordedFor reports whether r must reach the given edge even after a takeover.
+func (r *Reply) IsRecordedFor(edge uint64) bool { return r.Edge == edge && !r.Unrecorded }
+
 // Held names the replies of a batch that an edge keeps until it learns that the batch has committed. The zero value names
 // none. See docs/design/messages.md#held-responses.
 type Held struct{ Edge, Number uint64 }
 
 // Covers reports whether a reply of the batch is among those that are held.
-func (h Held) Covers(r *Reply) bool { return h.Number != 0 && r.Edge == h.Edge && !r.Unrecorded }
+func (h Held) Covers(r *Reply) bool { return h.Number != 0 && r.IsRecordedFor(h.Edge) }
 
 // Committed is what an edge needs from the response to a committed transaction.
 type Committed struct {

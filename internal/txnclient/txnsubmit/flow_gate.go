@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/limit"
 )
 
 const (
@@ -172,10 +174,10 @@ func (g *flowGate) remove(t *Turn) bool {
 		return false
 	}
 	g.waiting--
-	line = without(line, i)
+	line = limit.Without(line, i)
 	g.lines[t.caller] = line
 	if i == 0 {
-		g.asking = without(g.asking, slices.Index(g.asking, t))
+		g.asking = limit.Without(g.asking, slices.Index(g.asking, t))
 	}
 	if len(line) == 0 {
 		delete(g.lines, t.caller)
@@ -183,13 +185,6 @@ func (g *flowGate) remove(t *Turn) bool {
 		g.ask(line[0])
 	}
 	return true
-}
-
-// without removes the element at index i. It moves those before it, because writes usually leave near the front.
-func without(list []*Turn, i int) []*Turn {
-	copy(list[1:], list[:i])
-	list[0] = nil
-	return list[1:]
 }
 
 // rankOf returns the time as of which a caller's first waiting write asks for a turn. g.mu must be held.

@@ -31,8 +31,7 @@ type heldReplies struct {
 // Hold keeps the replies of a batch that is about to be appended, unless none is for c. c delivers its own if the response topic
 // names the result. The replies must not change until Forget has returned.
 func (c *Client) Hold(replies []txnstate.Reply) txnstate.Held {
-	own := txnstate.Held{Edge: c.cfg.EdgeID, Number: 1}
-	if !slices.ContainsFunc(replies, func(r txnstate.Reply) bool { return own.Covers(&r) }) {
+	if !slices.ContainsFunc(replies, func(r txnstate.Reply) bool { return r.IsRecordedFor(c.cfg.EdgeID) }) {
 		return txnstate.Held{}
 	}
 	h := &c.held
@@ -44,11 +43,11 @@ func (c *Client) Hold(replies []txnstate.Reply) txnstate.Held {
 		h.last = rand.Uint64() >> 1 //nolint:gosec // it need only differ
 	}
 	h.last++
-	own.Number, h.batches[h.last] = h.last, replies
+	h.batches[h.last] = replies
 	if h.sweeper == nil {
 		h.sweeper = time.AfterFunc(heldSweep, c.sweepHeld)
 	}
-	return own
+	return txnstate.Held{Edge: c.cfg.EdgeID, Number: h.last}
 }
 
 // Forget drops the replies of a batch whose responses have been delivered.
@@ -64,9 +63,8 @@ func (c *Client) deliverHeld(number uint64) (err error) {
 	replies := slices.Clone(c.held.batches[number]) // their worker may yet call Forget, and reuse the list
 	delete(c.held.batches, number)
 	c.held.mu.Unlock()
-	own := txnstate.Held{Edge: c.cfg.EdgeID, Number: number}
 	for i := range replies {
-		if own.Covers(&replies[i]) {
+		if replies[i].IsRecordedFor(c.cfg.EdgeID) {
 			err = errors.Join(err, c.DeliverReply(replies[i]))
 		}
 	}

@@ -12,8 +12,9 @@ const (
 	// idBytes is the number of random bytes in an id, and randomBytes that in a transaction.
 	idBytes     = 8
 	randomBytes = idBytes + secretBytes
-	// drawsAtOnce is the number of transactions whose random bytes a Round reads together.
-	drawsAtOnce = 32
+	// drawsAtOnce is the number of transactions whose random bytes a Round reads together. A single call pays for clearing
+	// that room.
+	drawsAtOnce = 8
 )
 
 // A Round is a group of transactions that one goroutine starts without a pause, such as those of a frame. They share a
