@@ -3,11 +3,11 @@ package kafka
 /*
 #include <malloc.h>
 
-static void limit_malloc(int arenas, int threshold) {
+static void limit_malloc(int arenas, int unmap, int trim) {
 #ifdef __GLIBC__
 	mallopt(M_ARENA_MAX, arenas);
-	mallopt(M_MMAP_THRESHOLD, threshold);
-	mallopt(M_TRIM_THRESHOLD, threshold);
+	mallopt(M_MMAP_THRESHOLD, unmap);
+	mallopt(M_TRIM_THRESHOLD, trim);
 #endif
 }
 
@@ -43,8 +43,10 @@ func init() {
 	}) {
 		return
 	}
-	const threshold = 1 << 20 // larger buffers are unmapped when freed, and an arena is trimmed if this much is free at its end
-	C.limit_malloc(C.int(max(runtime.GOMAXPROCS(0), 2)), threshold)
+	// Larger buffers are unmapped when freed, and an arena is trimmed if this much is free at its end. Both exceed what a
+	// busy flush needs, which would otherwise get new pages from the kernel each time.
+	const unmapBytes, trimBytes = 4 << 20, 16 << 20
+	C.limit_malloc(C.int(max(runtime.GOMAXPROCS(0), 2)), unmapBytes, trimBytes)
 	time.AfterFunc(trimInterval, trimMalloc)
 }
 

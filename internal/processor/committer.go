@@ -155,7 +155,7 @@ func newCommitter(
 		journal: journal, fast: fast, bulk: bulk, relay: relay, report: report, edge: edge, wake: make(chan struct{}, 1),
 		capacity:     semaphore.NewWeighted(maxUndeliveredBytes),
 		queued:       make(chan struct{}, 1),
-		released:     make(chan *engine.Effects, 8),
+		released:     make(chan *engine.Effects, engine.MaxReleased),
 		sendQueue:    make(chan *committedBatch, maxUnansweredBatches),
 		respondQueue: make(chan *committedBatch, maxUnansweredBatches),
 		flushQueue:   make(chan *committedBatch, maxUnflushedBatches),

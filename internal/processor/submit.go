@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -263,13 +264,7 @@ func failSubmissions(b *engine.Batch, err error) {
 // An unrecorded response that has no submission to travel with is offered to the function local; see LocalEdge.
 // Only if both routes fail does it stay in b.Responses. It needs no copy in the log, because its edge asks again.
 func completeSubmissions(b *engine.Batch, local func(txnstate.Reply) bool) (all, certain bool) {
-	responses := map[uint64][]txnstate.Reply{}
-	if len(b.Replies) > 0 { // usually one edge gets them all
-		responses[b.Replies[0].Edge] = make([]txnstate.Reply, 0, len(b.Replies))
-	}
-	for _, r := range b.Replies {
-		responses[r.Edge] = append(responses[r.Edge], r)
-	}
+	responses := repliesByEdge(b.Replies)
 	all, certain = true, true
 	for _, one := range b.Submissions {
 		s := submissionOf(one)
@@ -296,4 +291,18 @@ func completeSubmissions(b *engine.Batch, local func(txnstate.Reply) bool) (all,
 	clear(b.Responses[len(kept):])
 	b.Responses = kept
 	return all, certain
+}
+
+// repliesByEdge returns copies, because the memory of a batch's list is reused.
+func repliesByEdge(replies []txnstate.Reply) map[uint64][]txnstate.Reply {
+	byEdge := map[uint64][]txnstate.Reply{}
+	for len(replies) > 0 {
+		edge := replies[0].Edge
+		n := slices.IndexFunc(replies, func(r txnstate.Reply) bool { return r.Edge != edge })
+		if n < 0 { // usually one edge gets them all
+			n = len(replies)
+		}
+		byEdge[edge], replies = append(byEdge[edge], replies[:n]...), replies[n:]
+	}
+	return byEdge
 }

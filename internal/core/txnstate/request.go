@@ -92,7 +92,7 @@ type Reply struct {
 	Value []byte
 	// Unrecorded is set if the response may be lost, because its edge asks again. It is not in the journal.
 	Unrecorded bool
-	// Committed, if not nil, has all that the edge needs from Value, and belongs to the edge. A worker sets it when it
+	// Committed, if not nil, has all that the edge needs from Value, whose memory it shares. A worker sets it when it
 	// commits a transaction for the edge of its own process.
 	Committed *Committed
 }

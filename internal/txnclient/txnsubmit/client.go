@@ -5,6 +5,7 @@
 package txnsubmit
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -264,8 +265,12 @@ func (c *Client) DeliverReply(r txnstate.Reply) error {
 	}
 	c.observeCutNumber(r.Committed.CutNumber)
 	if call := c.take(r.Committed.Result.ID); call != nil {
+		result := r.Committed.Result
+		if !call.Reusable() { // the application's code may get the value, and change or keep it
+			result.Value = bytes.Clone(result.Value)
+		}
 		call.confirm()
-		call.waiter.Finished(r.Committed.Result, nil)
+		call.waiter.Finished(result, nil)
 	}
 	return nil
 }

@@ -44,7 +44,7 @@ type Request struct {
 }
 
 // A Waiter receives the outcome of a transaction, as Client.Run would return it. It is called once, on any
-// goroutine, and must not block.
+// goroutine, and must not block or modify the result's value.
 type Waiter interface {
 	Finished(result txn.Result, err error)
 }
