@@ -22,6 +22,9 @@ const (
 	roomShare = 5
 	// followInterval is the time between two adjustments of the memory limit.
 	followInterval = 250 * time.Millisecond
+	// profileBytes replaces the runtime's distance between two samples of the heap profile, which costs a busy process
+	// 1.5% of its time.
+	profileBytes, defaultProfileBytes = 4 << 20, 512 << 10
 )
 
 var once sync.Once
@@ -38,6 +41,9 @@ func Tune(keep int64) {
 		return
 	}
 	once.Do(func() {
+		if runtime.MemProfileRate == defaultProfileBytes {
+			runtime.MemProfileRate = profileBytes
+		}
 		// The ballast is never touched, so it uses no physical memory, but it counts toward the
 		// heap target.
 		go hold(make([]byte, ballastBytes))
