@@ -101,6 +101,18 @@ func TestServerFramesMatchGeneratedMessages(t *testing.T) {
 	}
 }
 
+func TestJSONFrameKeepsAnyID(t *testing.T) {
+	for _, id := range []string{`"7"`, `a\`, `\"é`, "\"\n", "</a>"} {
+		data, err := frame.JSON.AppendResponse(nil, id, &frame.Response{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got, err := frame.JSON.Server(data); err != nil || got.GetResponses()[0].GetRequestId() != id {
+			t.Errorf("%q: got %s, and the error %v", id, data, err)
+		}
+	}
+}
+
 func TestResponsesShareFrame(t *testing.T) {
 	for _, codec := range []frame.Codec{frame.Proto, frame.JSON} {
 		data, _ := codec.AppendResponse(nil, "a\"é", &frame.Response{Body: []byte(`{"body":[1]}`)})

@@ -121,11 +121,17 @@ func stringOf(value []byte, likely string) (string, error) {
 }
 
 func appendString(b []byte, s string) []byte {
+	out := append(b, '"')
 	for i := range len(s) {
-		if c := s[i]; c < ' ' || c > '~' || c == '"' || c == '\\' {
+		switch c := s[i]; {
+		case c < ' ' || c > '~':
 			quoted, _ := json.Marshal(s) // cannot fail for a string
 			return append(b, quoted...)
+		case c == '"' || c == '\\': // every ETag has quotes
+			out = append(out, '\\', c)
+		default:
+			out = append(out, c)
 		}
 	}
-	return append(append(append(b, '"'), s...), '"')
+	return append(out, '"')
 }
