@@ -77,8 +77,10 @@ type committer struct {
 	chosenFor logrecord.TopicPartition
 	// buffer is reused to marshal batches. It belongs to the goroutine that runs commit.
 	buffer []byte
-	// flushBuffer is reused to aggregate changes. It belongs to flushLoop.
+	// flushBuffer is reused to aggregate changes, and flushPeak is the size that recent flushes have needed. They belong
+	// to flushLoop.
 	flushBuffer []byte
+	flushPeak   int
 	// fast is the producer for records that a caller waits for: journal records, messages and responses. bulk is
 	// the producer for flushed effects. Both belong to the worker's member struct.
 	fast, bulk *kafka.Producer
@@ -439,7 +441,9 @@ func (c *committer) flush(batches []*committedBatch) (map[logrecord.TopicPartiti
 			copies = append(copies, logrecord.Aggregate(s.batch.Responses)...)
 		}
 	}
-	tooLarge := cap(c.flushBuffer) > max(16*size, minFlushBytes) // a burst must not pin its memory
+	// A burst must not pin its memory, but even under load a checkpoint cuts some flushes short.
+	c.flushPeak = max(size, c.flushPeak/2)
+	tooLarge := cap(c.flushBuffer) > max(16*c.flushPeak, minFlushBytes)
 	if cap(c.flushBuffer) < size || tooLarge {
 		c.flushBuffer = make([]byte, 0, size+size/2)
 	}

@@ -135,6 +135,11 @@ func ByPartition(lists [][]Record) [][]*Record {
 	index := map[TopicPartition]int{}
 	var last *Record
 	at := 0 // the group of last
+	total := 0
+	for _, list := range lists {
+		total += len(list)
+	}
+	spare := make([]*Record, 0, total) // for the first group, which often gets them all
 	for _, list := range lists {
 		for i := range list {
 			r := &list[i]
@@ -143,7 +148,7 @@ func ByPartition(lists [][]Record) [][]*Record {
 				var known bool
 				if at, known = index[tp]; !known {
 					at = len(groups)
-					index[tp], groups = at, append(groups, nil)
+					index[tp], groups, spare = at, append(groups, spare), nil
 				}
 			}
 			groups[at], last = append(groups[at], r), r

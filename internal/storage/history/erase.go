@@ -1,6 +1,7 @@
 package history
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -125,7 +126,7 @@ func (x *eraser) rewrite(ctx context.Context, tx pgx.Tx, row int64) error {
 	if err := idempotency.Each(records, func(e idempotency.Entry) error { return x.add(&b, &retries, e) }); err != nil || x.dryRun {
 		return err
 	}
-	r := b.finish(false)
+	r := b.finish(false, new(bytes.Buffer))
 	if _, err = tx.Exec(ctx, "UPDATE rkcy_outcome SET terms = $2, records = $3 WHERE id = $1", row, r.Terms,
 		r.Records); err != nil || len(retries.entries) == 0 {
 		return err
@@ -134,7 +135,7 @@ func (x *eraser) rewrite(ctx context.Context, tx pgx.Tx, row int64) error {
 	_, err = tx.Exec(ctx,
 		`INSERT INTO rkcy_outcome (written, first, last, generation, partition, hashed, history, key_terms, hashes, terms, records)
 SELECT written, first, last, generation, partition, hashed, false, key_terms, hashes, '{}', $2 FROM rkcy_outcome WHERE id = $1`,
-		row, retries.finish(false).Records)
+		row, retries.finish(false, new(bytes.Buffer)).Records)
 	return err
 }
 

@@ -1,6 +1,7 @@
 package history
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"slices"
@@ -28,7 +29,7 @@ func (t *Table) Write(ctx context.Context, records ...logrecord.Record) error {
 			blocks[len(blocks)-1].History = true
 		}
 	}
-	rows, err := Rows(blocks)
+	rows, err := Rows(blocks, new(bytes.Buffer))
 	for _, r := range rows {
 		_, failed := t.pool.Exec(ctx,
 			`INSERT INTO rkcy_outcome (generation, partition, hashed, history, key_terms, hashes, first, last, terms, records)

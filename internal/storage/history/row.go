@@ -1,6 +1,7 @@
 package history
 
 import (
+	"bytes"
 	"fmt"
 	"slices"
 	"sync"
@@ -63,7 +64,8 @@ func Unpack(records []byte) (entries []byte, err error) {
 }
 
 // Rows packs blocks into rows. Of a block that was written with the history off, it keeps only the entries with a key.
-func Rows(blocks []*rkcyv1.OutcomeBlock) (rows []Row, err error) {
+// The Records of the rows are appended to memory, and valid until that is reset.
+func Rows(blocks []*rkcyv1.OutcomeBlock, memory *bytes.Buffer) (rows []Row, err error) {
 	var b *rowBuilder
 	select {
 	case b = <-builders:
@@ -75,7 +77,7 @@ func Rows(blocks []*rkcyv1.OutcomeBlock) (rows []Row, err error) {
 			return nil, err
 		}
 		if len(b.entries) >= rowBytes || i == len(blocks)-1 && len(b.entries) > 0 {
-			rows = append(rows, b.finish(len(rows) > 0))
+			rows = append(rows, b.finish(len(rows) > 0, memory))
 		}
 	}
 	b.reset()
@@ -161,7 +163,7 @@ func (b *rowBuilder) cover(at time.Time) {
 }
 
 // finish returns the row and resets b. busy is true if a full row precedes it.
-func (b *rowBuilder) finish(busy bool) Row {
+func (b *rowBuilder) finish(busy bool, memory *bytes.Buffer) Row {
 	r := b.Row
 	r.KeyTerms, r.Terms, r.Hashes = set(r.KeyTerms), set(r.Terms), append([]int64{}, r.Hashes...)
 	keepsAll := len(b.entries) == b.sourceBytes
@@ -173,7 +175,10 @@ func (b *rowBuilder) finish(busy bool) Row {
 	default:
 		b.compressed = s2.Encode(b.compressed[:cap(b.compressed)], b.entries)
 	}
-	r.Records = append([]byte{}, b.compressed...)
+	memory.Grow(max(len(b.compressed), 1)) // nil would be stored as NULL
+	start := memory.Len()
+	memory.Write(b.compressed)
+	r.Records = slices.Clip(memory.Bytes()[start:])
 	b.reset()
 	return r
 }

@@ -26,7 +26,7 @@ func TestRowsAcceptTheZeroID(t *testing.T) {
 	b.Add(idempotency.Digest{}, nil, response)
 	block := b.Finish(1)
 	block.History = true
-	if rows, err := history.Rows([]*rkcyv1.OutcomeBlock{block}); err != nil || len(rows) != 1 {
+	if rows, err := history.Rows([]*rkcyv1.OutcomeBlock{block}, new(bytes.Buffer)); err != nil || len(rows) != 1 {
 		t.Errorf("%d rows, and the error %v", len(rows), err)
 	}
 }
@@ -51,7 +51,7 @@ func TestRowsUnpackToTheirRecords(t *testing.T) {
 		}
 		blocks, want = append(blocks, block), append(want, entries...)
 	}
-	rows, err := history.Rows(blocks)
+	rows, err := history.Rows(blocks, new(bytes.Buffer))
 	if err != nil || len(rows) != 3 {
 		t.Fatalf("%d rows, and the error %v", len(rows), err)
 	}
@@ -87,7 +87,7 @@ func TestFullRowsHaveEntriesOfBlocksOfAnySize(t *testing.T) {
 					blocks = append(blocks, block)
 				}
 			}
-			rows, err := history.Rows(blocks)
+			rows, err := history.Rows(blocks, new(bytes.Buffer))
 			for _, row := range rows {
 				entries, unpackErr := history.Unpack(row.Records)
 				err = errors.Join(err, unpackErr, idempotency.Each(entries, func(e idempotency.Entry) error {

@@ -1,6 +1,8 @@
 package pg
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,6 +50,9 @@ func (t *Target) Apply(ctx context.Context, u storageapi.Update) error {
 	})
 }
 
+// maxReusedOutcomeBytes keeps the update that follows an outage from pinning its memory.
+const maxReusedOutcomeBytes = 8 << 20
+
 // apply writes an update in one transaction. If the argument bisect is false, it writes the rows in bulk, and fails
 // if the database rejects a row. Otherwise it isolates such rows, stores their changes in the table of rejected
 // rows, and writes all others.
@@ -80,7 +85,8 @@ func (t *Target) apply(ctx context.Context, set *pgtable.Set, u *storageapi.Upda
 	queuePosition(work, u)
 	set.QueueCheckNumber(work)
 	queueMarks(set, work, u, changes)
-	if err := queueOutcomes(work, u.Batches); err != nil {
+	outcomes := cmp.Or(t.outcomes.Swap(nil), new(bytes.Buffer))
+	if err := queueOutcomes(work, u.Batches, outcomes); err != nil {
 		return err
 	}
 	if err := queuePending(work, u.Batches); err != nil {
@@ -107,6 +113,10 @@ func (t *Target) apply(ctx context.Context, set *pgtable.Set, u *storageapi.Upda
 	}
 	if !bisect {
 		t.large.Store(large)
+	}
+	if outcomes.Cap() <= maxReusedOutcomeBytes {
+		outcomes.Reset()
+		t.outcomes.Store(outcomes)
 	}
 	failpoint.Hit(failpoint.DatabaseAfterCommit)
 	for _, r := range rejected {

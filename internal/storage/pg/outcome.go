@@ -1,6 +1,7 @@
 package pg
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -49,8 +50,8 @@ type rowKind struct {
 	partition       int32
 }
 
-// queueOutcomes adds the statements that store the batches' outcome records.
-func queueOutcomes(work *pgx.Batch, batches []storageapi.Batch) error {
+// queueOutcomes adds the statements that store the batches' outcome records. Their arguments refer to memory.
+func queueOutcomes(work *pgx.Batch, batches []storageapi.Batch, memory *bytes.Buffer) error {
 	var kinds []rowKind
 	blocks := map[rowKind][]*rkcyv1.OutcomeBlock{}
 	for _, b := range batches {
@@ -74,7 +75,7 @@ func queueOutcomes(work *pgx.Batch, batches []storageapi.Batch) error {
 	}
 	for _, kind := range kinds {
 		slices.SortStableFunc(blocks[kind], func(a, b *rkcyv1.OutcomeBlock) int { return cmp.Compare(a.GetTimeMs(), b.GetTimeMs()) })
-		rows, err := history.Rows(blocks[kind])
+		rows, err := history.Rows(blocks[kind], memory)
 		if err != nil {
 			return fmt.Errorf("postgres: %w: %w", storageapi.ErrPermanent, err)
 		}

@@ -1,6 +1,7 @@
 package pg
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -36,6 +37,8 @@ type Target struct {
 	releases *releases
 	// large is what the last update knew about large rows. It is nil while an update runs.
 	large atomic.Pointer[pgwrite.LargeRows]
+	// outcomes is the memory for the outcome records of an update. It is nil while one runs.
+	outcomes atomic.Pointer[bytes.Buffer]
 	// keyScans limits the calls of ScanKeys and ScanInstanceKeys to a quarter of the connections. Each can take minutes,
 	// and every worker makes them after a takeover, when loads need the pool most.
 	keyScans *semaphore.Weighted

@@ -84,7 +84,8 @@ type storageWorker struct {
 	// offset is that of the next record. The partitions share the offsets, because those need only rise.
 	offset int64
 	// keys counts the idempotency keys in the rows of the history.
-	keys int
+	keys    int
+	records bytes.Buffer
 }
 
 func (s *storageWorker) store(batches [][]logrecord.Record, at *consistentcut.Frontier) error {
@@ -112,7 +113,8 @@ func (s *storageWorker) store(batches [][]logrecord.Record, at *consistentcut.Fr
 			}
 		}
 	}
-	rows, err := history.Rows(blocks)
+	s.records.Reset()
+	rows, err := history.Rows(blocks, &s.records)
 	for _, row := range rows {
 		s.keys += len(row.Hashes)
 	}
