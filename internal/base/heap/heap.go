@@ -36,6 +36,8 @@ var once sync.Once
 // so Tune adds a ballast that raises the heap target by 128 MiB. A process with a large cache would
 // accumulate as much garbage as live data, so Tune also sets a soft memory limit, which follows the
 // live data within Capacity. The argument is the size of the cache in bytes. If it is 0, no limit is set.
+//
+// Tune also makes the heap profile sample less often, unless its rate has been changed.
 func Tune(keep int64) {
 	if os.Getenv("GOGC") != "" || os.Getenv("GOMEMLIMIT") != "" {
 		return
