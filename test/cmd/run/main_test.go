@@ -26,8 +26,9 @@ FAIL
 `
 	var out strings.Builder
 	r := runner{out: &out}
-	if err := r.read(strings.NewReader(said), call{flags: []string{"-race"}, env: []string{"A=1"}, brokers: 1}); err != nil {
-		t.Fatal(err)
+	failed, err := r.read(strings.NewReader(said), call{flags: []string{"-race"}, env: []string{"A=1"}, brokers: 1})
+	if err != nil || !failed {
+		t.Fatalf("got %v and %v, want a failed package", failed, err)
 	}
 	if out.String() != said {
 		t.Errorf("the output of go test was altered:\n%s", out.String())
@@ -42,6 +43,42 @@ FAIL
 	}
 	if len(r.times) != 2 || r.times[1].name != "pkg/concern" || r.times[1].took.Seconds() != 12 {
 		t.Errorf("times: %v", r.times)
+	}
+}
+
+func TestSummaryNamesCommandThatCouldNotStart(t *testing.T) {
+	var out strings.Builder
+	r := runner{out: &out, packages: []string{"pkg/txn"}, running: map[versions]*servers{}}
+	defer r.stopServers()
+	if err := r.test(t.Context(), call{packages: []string{"pkg/txn"}, flags: []string{"-count=many"}}, 1, false); err != nil {
+		t.Fatal(err)
+	}
+	out.Reset()
+	if err := r.summary(); err == nil || !strings.Contains(out.String(), "pkg/txn -count=many") {
+		t.Errorf("got %v, and the summary %q", err, out.String())
+	}
+}
+
+// go test refuses to put two binaries of the same name into one directory, and then tests nothing.
+func TestKeptBinariesHaveDistinctNames(t *testing.T) {
+	t.Chdir("../../..")
+	names, err := packages()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, s := range all {
+		for _, c := range s.calls {
+			seen := map[string]string{}
+			for _, word := range c.command(names, 1) {
+				if !c.keep || !strings.HasPrefix(word, module) {
+					continue
+				}
+				if other, taken := seen[path.Base(word)]; taken {
+					t.Errorf("%s: %s and %s need separate calls", s.name, other, word)
+				}
+				seen[path.Base(word)] = word
+			}
+		}
 	}
 }
 
