@@ -30,7 +30,7 @@ const (
 var once sync.Once
 
 // Tune configures the garbage collector for the whole process, so only main should call it. It does
-// nothing after the first call, or if GOGC or GOMEMLIMIT is set.
+// nothing after the first call, and leaves the collector alone if GOGC or GOMEMLIMIT is set.
 //
 // A process with little live data and a high allocation rate would collect many times per second,
 // so Tune adds a ballast that raises the heap target by 128 MiB. A process with a large cache would
@@ -39,12 +39,12 @@ var once sync.Once
 //
 // Tune also makes the heap profile sample less often, unless its rate has been changed.
 func Tune(keep int64) {
-	if os.Getenv("GOGC") != "" || os.Getenv("GOMEMLIMIT") != "" {
-		return
-	}
 	once.Do(func() {
 		if runtime.MemProfileRate == defaultProfileBytes {
 			runtime.MemProfileRate = profileBytes
+		}
+		if os.Getenv("GOGC") != "" || os.Getenv("GOMEMLIMIT") != "" {
+			return
 		}
 		// The ballast is never touched, so it uses no physical memory, but it counts toward the
 		// heap target.

@@ -27,7 +27,11 @@ func TestTune(t *testing.T) {
 			if testkit.RerunAlone(t) {
 				return
 			}
+			runtime.MemProfileRate = 512 << 10
 			heap.Tune(c.keep)
+			if runtime.MemProfileRate != 4<<20 {
+				t.Errorf("the heap profile has a sample every %d bytes, want 4 MiB", runtime.MemProfileRate)
+			}
 			if limit := debug.SetMemoryLimit(-1); limit != c.wantLimit {
 				t.Errorf("the memory limit is %d, want %d", limit, c.wantLimit)
 			}
