@@ -44,11 +44,19 @@ func (r *Round) begin(clock func() time.Time) {
 // next returns the id and the secret of another transaction.
 func (r *Round) next() (txn.ID, [secretBytes]byte) {
 	if r.unused == 0 {
-		r.unused = min(max(r.Size, 1), drawsAtOnce) * randomBytes
-		_, _ = rand.Read(r.random[:r.unused]) // never fails
+		r.draw()
 	}
 	r.unused -= randomBytes
 	r.Size--
 	own := r.random[r.unused:]
 	return txnctx.NewID(r.Began, [idBytes]byte(own)), [secretBytes]byte(own[idBytes:])
+}
+
+// draw reads the random bytes of the next transactions. It reads them into a variable of its own, because the race detector
+// moves that to the heap, and would otherwise move every Round there.
+func (r *Round) draw() {
+	var drawn [drawsAtOnce * randomBytes]byte
+	r.unused = min(max(r.Size, 1), drawsAtOnce) * randomBytes
+	_, _ = rand.Read(drawn[:r.unused]) // never fails
+	r.random = drawn
 }

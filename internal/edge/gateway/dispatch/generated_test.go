@@ -474,10 +474,10 @@ func TestFastPathAllocations(t *testing.T) {
 	}
 	n := testing.AllocsPerRun(runs, call)
 	t.Logf("%v allocations", n)
-	if n > 4+frameAllocations || b.added != runs+1 {
+	if n > 5 || b.added != runs+1 { // one more than without the race detector
 		t.Errorf("%v allocations per trade, %d trades", n, b.added)
 	}
-	if n := testing.AllocsPerRun(runs, call); n > frameAllocations || rpcstatus.ReasonOf(b.next().Status) != errreason.Overloaded {
+	if n := testing.AllocsPerRun(runs, call); n > 0 || rpcstatus.ReasonOf(b.next().Status) != errreason.Overloaded {
 		t.Errorf("%v allocations per rejection", n)
 	}
 }
