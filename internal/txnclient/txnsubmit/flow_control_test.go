@@ -222,6 +222,37 @@ func TestFlowControlRefusesThoseWhoWriteTheMost(t *testing.T) {
 	}
 }
 
+// An overloaded system has no time to spare for a commit every millisecond.
+func TestWaitingWritesGetTheirTurnsTogether(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const callers, lasting, spacing = 500, time.Second, 100 * time.Microsecond
+		c, _ := newDelayedClient(t, 4096, spacing, 2*lasting)
+		var mu sync.Mutex
+		var writes int
+		moments := map[time.Time]bool{}
+		var running sync.WaitGroup
+		end := time.Now().Add(lasting)
+		for range callers {
+			running.Go(func() {
+				for time.Now().Before(end) {
+					if _, err := c.Run(t.Context(), oneStep()); err != nil {
+						t.Error(err)
+						return
+					}
+					mu.Lock()
+					writes++
+					moments[time.Now()] = true
+					mu.Unlock()
+				}
+			})
+		}
+		running.Wait()
+		if turns := int(lasting / spacing); writes < turns || writes < 100*len(moments) {
+			t.Errorf("%d writes ran in %d groups, want at least %d in groups of 100", writes, len(moments), turns)
+		}
+	})
+}
+
 func TestFlowControlLeavesHalfOfTheEdgeToReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newDelayedClient(t, 8, 100*time.Millisecond, time.Minute)

@@ -11,12 +11,11 @@ import (
 )
 
 const (
-	// timerRest is the shortest wait of the gate's timer. Turns that fall due meanwhile are given together, so their writes
-	// share a batch.
-	timerRest = time.Millisecond
-	// timerSlack is how late a turn may be given without postponing the next. The spacing can be far shorter than the
-	// precision of a timer.
-	timerSlack = 20 * time.Millisecond
+	// The gate's timer waits for half the time that the waiting writes need, within these limits. Turns that fall due
+	// meanwhile are given together, so their writes share a commit, which costs as much as dozens of them.
+	minRest, maxRest = time.Millisecond, 20 * time.Millisecond
+	// timerSlack is how late a turn may be given without postponing the next. It covers the rest, and a late timer.
+	timerSlack = maxRest + 20*time.Millisecond
 	// turnMemory is the time without a turn after which a caller is a newcomer again.
 	turnMemory = 10 * time.Second
 	// allowance is the number of a newcomer's turns that cost nothing, if each write follows the turn of the one before.
@@ -257,8 +256,9 @@ func (g *flowGate) setTimer(now time.Time) {
 	if g.waiting == 0 {
 		return
 	}
-	_, due := g.nextTurn(now)
-	at := earlier(later(due, now.Add(timerRest)), g.nextExpiry)
+	spacing, due := g.nextTurn(now)
+	rest := min(max(time.Duration(g.waiting)*spacing/2, minRest), maxRest)
+	at := earlier(later(due, now.Add(rest)), g.nextExpiry)
 	if !g.timerAt.IsZero() && !at.Before(g.timerAt) {
 		return
 	}
@@ -301,7 +301,7 @@ func (g *flowGate) expire(now time.Time) (expired []*Turn) {
 		return nil
 	}
 	// In an overload, writes expire all the time. Refusing them a little early keeps the searches apart.
-	soon := now.Add(timerRest)
+	soon := now.Add(minRest)
 	g.nextExpiry = now.Add(maxQueueTime)
 	for _, line := range g.lines {
 		for _, t := range line {
