@@ -18,7 +18,7 @@ var ErrInvalidChange = errors.New("not a valid change")
 
 var errIncomplete = errors.New("it lacks a key or a sequence number")
 
-// maxReused is the number of instances above which the memory of a cut is not kept for the next one.
+// maxReused is the number of instances, or of a partition's changes, above which the memory of a cut is not kept for the next one.
 const maxReused = 1 << 16
 
 // Collector picks the changes of successive cuts from the records of the storage partitions.
@@ -89,6 +89,8 @@ type feed struct {
 	blocks []*rkcyv1.Change
 	// placed holds the other changes during Finish. The index is the distance of a change from limit, so they need no sort.
 	placed []*rkcyv1.Change
+	// filled counts the elements of placed that are not nil.
+	filled int
 	// applied is the applied offset of the last cut.
 	applied storageapi.AppliedOffset
 	// reported is the limit of the cut that the database had when the Collector was created.
@@ -100,14 +102,23 @@ func (f *feed) put(number uint64, change *rkcyv1.Change) {
 	i := int(f.limit - number)
 	f.placed = append(f.placed, make([]*rkcyv1.Change, max(i+1-len(f.placed), 0))...)
 	f.placed[i] = change
+	f.filled++
 }
 
 // takeChanges returns the changes of the current cut in the order of the log, followed by its idempotency records.
 func (f *feed) takeChanges() []*rkcyv1.Change {
-	changes := slices.DeleteFunc(f.placed, func(c *rkcyv1.Change) bool { return c == nil })
-	slices.Reverse(changes)
+	changes := make([]*rkcyv1.Change, 0, f.filled+len(f.blocks))
+	for _, c := range slices.Backward(f.placed) {
+		if c != nil {
+			changes = append(changes, c)
+		}
+	}
 	changes = append(changes, f.blocks...)
-	f.placed, f.blocks = nil, nil
+	clear(f.placed)
+	f.placed, f.filled, f.blocks = f.placed[:0], 0, nil
+	if cap(f.placed) > maxReused {
+		f.placed = nil
+	}
 	return changes
 }
 
