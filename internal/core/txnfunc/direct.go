@@ -37,13 +37,16 @@ func (s Set) Bind(name string) *Bound {
 	return &Bound{function: f, requests: codec.TypeOf(f.NewInput)}
 }
 
-var txType = wire.NewType()
+var (
+	txType   = wire.NewType()
+	noReplay = &replay{}
+)
 
 // Run is like Set.Run for a visit without steps, whose transaction calls b. The calls and the result are in scratch.
 func (b *Bound) Run(v *rkcyv1.Visit, host DirectHost, scratch *txnstate.Scratch, out *Outcome) {
 	t := wire.New[tx](scratch.Heap(), txType)
 	t.visit, t.txn, t.call = v, v.Txn, v.Txn.Call
-	t.host, t.direct, t.scratch = host, host, scratch
+	t.host, t.direct, t.scratch, t.replay = host, host, scratch, noReplay
 	t.startMs, t.tracker = txnstate.EffectiveTimeMs(v), txnstate.TrackerOf(v)
 	if t.call.Precondition == nil { // otherwise each call has to be checked for whether it takes that
 		t.plainUntil = txnlimit.MaxSteps

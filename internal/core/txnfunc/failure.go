@@ -8,12 +8,14 @@ type failure struct {
 	err error
 	// seen is set once the function has been given the error.
 	seen bool
+	// previous is the failure before this one in the same run, or nil.
+	previous *failure
 }
 
 func (t *tx) Failed(err error) txn.RawFuture {
 	f := &failure{err: err}
 	if t.owner.admits() && t.count() {
-		t.failures = append(t.failures, f)
+		f.previous, t.lastFailure = t.lastFailure, f
 	}
 	return f
 }
@@ -25,11 +27,11 @@ func (f *failure) Get() ([]byte, error) {
 }
 
 // ignoredFailure returns the error of the first failure that the function has not seen, or nil.
-func (t *tx) ignoredFailure() error {
-	for _, f := range t.failures {
+func (t *tx) ignoredFailure() (first error) {
+	for f := t.lastFailure; f != nil; f = f.previous {
 		if !f.seen {
-			return f.err
+			first = f.err
 		}
 	}
-	return nil
+	return first
 }

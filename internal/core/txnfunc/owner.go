@@ -24,9 +24,9 @@ var (
 type owner struct {
 	// goroutine identifies the goroutine that runs the function. Only that goroutine accesses state.
 	goroutine int64
-	state     ownerState
 	// refused counts the uses of the Tx in the state inPlainCall. Any of them voids the run.
 	refused int
+	state   ownerState
 	// shared is set once another goroutine has used the Tx.
 	shared atomic.Bool
 }
