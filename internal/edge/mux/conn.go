@@ -47,7 +47,7 @@ type Config struct {
 	Codec frame.Codec
 	// Dispatch starts the calls of a frame, and sets Work in each that it has not answered. It must not block or keep
 	// the slice.
-	Dispatch func([]*Call)
+	Dispatch func([]Arrival)
 	// Status returns the error with which to reject a request or a frame.
 	Status func(codes.Code, string) *status.Status
 	// Draining is closed when the connection must reject new calls with Stopping, and close after the running ones.
@@ -79,7 +79,7 @@ type Conn struct {
 	// The reader owns these fields. It reuses the slices for each frame.
 	decoder   frame.Decoder
 	envelopes [][]byte
-	calls     []*Call
+	calls     []Arrival
 
 	mu       sync.Mutex
 	pending  map[string]*Call
@@ -92,11 +92,17 @@ type Conn struct {
 
 // Call is a request that has not been answered yet.
 type Call struct {
-	frame.Request
+	id string
 	// Work is canceled when the client cancels the call or leaves. The call must still be answered.
 	Work interface{ Cancel() }
 
 	conn *Conn
+}
+
+// Arrival is a new call with its request.
+type Arrival struct {
+	frame.Request
+	*Call
 }
 
 // New returns a connection, which Serve starts.
@@ -203,12 +209,12 @@ func (c *Conn) take(envelopes [][]byte, cancels []string, size int) {
 			e = bytes.Clone(e)
 		}
 		request, err := c.decoder.Request(e)
-		call := &Call{Request: request, conn: c}
+		call := &Call{id: request.ID, conn: c}
 		if st := c.register(call, err); st != nil {
-			c.reject(call.ID, st)
+			c.reject(call.id, st)
 			continue
 		}
-		calls = append(calls, call)
+		calls = append(calls, Arrival{request, call})
 	}
 	if len(calls) > 0 {
 		c.cfg.Dispatch(calls)
@@ -226,9 +232,9 @@ func (c *Conn) register(call *Call, malformed error) *status.Status {
 	switch {
 	case malformed != nil:
 		return c.cfg.Status(codes.InvalidArgument, malformed.Error())
-	case call.ID == "":
+	case call.id == "":
 		return c.cfg.Status(codes.InvalidArgument, "request_id is missing; it is required to match responses to requests")
-	case len(call.ID) > frame.MaxID:
+	case len(call.id) > frame.MaxID:
 		return c.cfg.Status(codes.InvalidArgument, fmt.Sprintf("request_id is longer than %d bytes", frame.MaxID))
 	}
 	c.mu.Lock()
@@ -238,10 +244,10 @@ func (c *Conn) register(call *Call, malformed error) *status.Status {
 		return c.cfg.Stopping
 	case len(c.pending) >= c.cfg.MaxCalls:
 		return c.cfg.Full
-	case c.pending[call.ID] != nil:
-		return c.cfg.Status(codes.AlreadyExists, fmt.Sprintf("request_id %q is already used by a pending request", call.ID))
+	case c.pending[call.id] != nil:
+		return c.cfg.Status(codes.AlreadyExists, fmt.Sprintf("request_id %q is already used by a pending request", call.id))
 	}
-	c.pending[call.ID] = call
+	c.pending[call.id] = call
 	return nil
 }
 
@@ -284,8 +290,8 @@ func (call *Call) Respond(r *frame.Response) {
 	c := call.conn
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	delete(c.pending, call.ID)
-	c.respond(call.ID, r)
+	delete(c.pending, call.id)
+	c.respond(call.id, r)
 }
 
 // CancelFunc adapts a function to Call.Work.

@@ -69,10 +69,10 @@ func (c *Conn) respond(id string, r *frame.Response) {
 // Accept tells the client the ID of a transaction that the call has submitted.
 func (call *Call) Accept(txnID string) {
 	c := call.conn
-	data, err := c.cfg.Codec.Marshal(&edgev1.ServerFrame{Accepted: []*edgev1.Accepted{{RequestId: call.ID, TxnId: txnID}}})
+	data, err := c.cfg.Codec.Marshal(&edgev1.ServerFrame{Accepted: []*edgev1.Accepted{{RequestId: call.id, TxnId: txnID}}})
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if err == nil && c.end == nil && c.pending[call.ID] == call {
+	if err == nil && c.end == nil && c.pending[call.id] == call {
 		c.queue(outgoing{data: data})
 	}
 }
@@ -101,7 +101,7 @@ func (call *Call) Subscription() *Subscription { return &Subscription{call: call
 // message fits within half of it. The other half is reserved for responses.
 func (w *Subscription) Send(ctx context.Context, body []byte) error {
 	c := w.call.conn
-	data, err := c.cfg.Codec.Part(w.call.ID, body)
+	data, err := c.cfg.Codec.Part(w.call.id, body)
 	if err != nil {
 		return err
 	}

@@ -60,7 +60,7 @@ func (s *services) Stream(stream edgev1.CallService_StreamServer) error {
 		Status: withInfo, Stopping: withInfo(codes.Unavailable, "the stream has ended"),
 		MaxCalls: maxCalls, Full: withInfo(codes.ResourceExhausted, "the stream has too many calls"),
 		OutboxBytes: 8 << 20, WriteTimeout: time.Minute, IdleTimeout: time.Hour, Unsent: func(int) {},
-		Dispatch: func(calls []*mux.Call) {
+		Dispatch: func(calls []mux.Arrival) {
 			for _, call := range calls {
 				timeout := call.Timeout
 				if timeout == 0 {

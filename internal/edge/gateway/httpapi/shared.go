@@ -23,18 +23,20 @@ import (
 
 // muxConfig returns the configuration of a shared connection. takeSubscription, if not nil, is offered each call first, and
 // reports whether it has taken it.
-func (s *Sockets) muxConfig(conn *dispatch.ConnCtx, takeSubscription func(*mux.Call) bool) mux.Config {
+func (s *Sockets) muxConfig(conn *dispatch.ConnCtx, takeSubscription func(*mux.Arrival) bool) mux.Config {
 	var requests []*dispatch.RequestCtx
-	start := func(calls []*mux.Call) {
-		for _, call := range calls {
+	start := func(arrivals []mux.Arrival) {
+		for i := range arrivals {
+			call := &arrivals[i]
 			if takeSubscription != nil && takeSubscription(call) {
 				continue
 			}
 			r := conn.NewRequest()
-			r.Tag, r.Method, r.Body = call, call.Method, call.Body
+			r.Tag, r.Method, r.Body = call.Call, call.Method, call.Body
 			r.Key, r.Header, r.Timeout = call.Key, call.Header, call.Timeout
 			if call.Accepted {
-				r.Submitted = func(id txn.ID) { call.Accept(id.String()) }
+				accept := call.Accept // the arrival is reused
+				r.Submitted = func(id txn.ID) { accept(id.String()) }
 			}
 			call.Work, requests = r, append(requests, r)
 		}

@@ -154,15 +154,16 @@ func (s *socket) keepAlive(ctx context.Context, calls *mux.Conn) *time.Timer {
 
 // takeSubscription starts a call if it is a subscription, which is a server-streaming call that needs no deadline. A subscription does not
 // count as a request in flight, because the number of subscriptions has a separate limit.
-func (s *socket) takeSubscription(call *mux.Call) bool {
-	m := s.server.Methods[call.Method]
+func (s *socket) takeSubscription(arrival *mux.Arrival) bool {
+	m := s.server.Methods[arrival.Method]
 	if m == nil {
-		m = s.server.Methods["/"+strings.TrimPrefix(call.Method, "/")]
+		m = s.server.Methods["/"+strings.TrimPrefix(arrival.Method, "/")]
 	}
 	if m == nil || !m.Subscription || m.Internal {
 		return false
 	}
-	md, st := s.subscriptionMetadata(call)
+	call := *arrival // the connection reuses it
+	md, st := s.subscriptionMetadata(&call.Request)
 	if st != nil {
 		call.Respond(&frame.Response{Status: st})
 		return true
@@ -197,7 +198,7 @@ func (s *socket) takeSubscription(call *mux.Call) bool {
 }
 
 // subscriptionMetadata validates the request of a subscription, and returns its headers together with those of the connection.
-func (s *socket) subscriptionMetadata(call *mux.Call) (metadata.MD, *status.Status) {
+func (s *socket) subscriptionMetadata(call *frame.Request) (metadata.MD, *status.Status) {
 	r := &dispatch.RequestCtx{Conn: s.conn, Key: call.Key, Header: call.Header}
 	if _, n := r.Credential(); n > 0 {
 		return nil, rpcstatus.New(codes.InvalidArgument, "", nil,
