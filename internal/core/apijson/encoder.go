@@ -43,8 +43,13 @@ func (e *encoder) end(bracket byte) {
 	e.out = append(bytes.TrimSuffix(e.out, []byte{','}), bracket, ',')
 }
 
-func (e *encoder) message(m protoreflect.Message) {
-	switch l := layoutOf(m.Descriptor()); {
+// message writes m. likely is nil, or the layout that m probably has, which saves a lookup.
+func (e *encoder) message(m protoreflect.Message, likely *layout) {
+	l := likely
+	if md := m.Descriptor(); l == nil || l.descriptor != md {
+		l = layoutOf(md)
+	}
+	switch {
 	case l.name == anyName:
 		e.packed(m)
 	case l.isWellKnown:
@@ -171,7 +176,7 @@ func compareKeys(a, b protoreflect.MapKey) int {
 func (e *encoder) value(f *member, v protoreflect.Value) {
 	switch f.kind {
 	case protoreflect.MessageKind, protoreflect.GroupKind:
-		e.message(v.Message())
+		e.message(v.Message(), f.inner())
 		return
 	case protoreflect.StringKind:
 		e.text(v.String(), f.name)

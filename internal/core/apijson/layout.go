@@ -12,7 +12,8 @@ import (
 
 // layout holds what the encoder needs to know about a message type. It is immutable.
 type layout struct {
-	name protoreflect.FullName
+	descriptor protoreflect.MessageDescriptor
+	name       protoreflect.FullName
 	// members lists the fields in the order of their declarations.
 	members                   []member
 	isWellKnown, isExtendable bool
@@ -31,6 +32,8 @@ type member struct {
 	kind     protoreflect.Kind
 	enum     protoreflect.EnumDescriptor
 	isNumber bool
+	// inner returns the layout of those values if they are messages. It is lazy, because a type can contain itself.
+	inner func() *layout
 }
 
 func newMember(fd protoreflect.FieldDescriptor, name string) member {
@@ -42,6 +45,7 @@ func newMember(fd protoreflect.FieldDescriptor, name string) member {
 	return member{
 		field: fd, name: fd.FullName(), key: string(key) + ":", isList: fd.IsList(), isMap: fd.IsMap(), hasPresence: fd.HasPresence(),
 		kind: values.Kind(), enum: values.Enum(), isNumber: codec.IsJSNumber(values),
+		inner: sync.OnceValue(func() *layout { return layoutOf(values.Message()) }),
 	}
 }
 
@@ -53,7 +57,8 @@ func layoutOf(md protoreflect.MessageDescriptor) *layout {
 		return known.(*layout)
 	}
 	l := &layout{
-		name: md.FullName(), isWellKnown: md.ParentFile().Package() == wellKnown, isExtendable: md.ExtensionRanges().Len() > 0,
+		descriptor: md,
+		name:       md.FullName(), isWellKnown: md.ParentFile().Package() == wellKnown, isExtendable: md.ExtensionRanges().Len() > 0,
 		hasNumbers: protowalk.HasField(md, codec.IsJSNumber),
 	}
 	for i := range md.Fields().Len() {

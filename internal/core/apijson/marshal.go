@@ -25,7 +25,7 @@ func Marshal(m proto.Message) ([]byte, error) {
 	}
 	size := codec.Size(m)
 	e := encoder{out: make([]byte, 0, size+min(2*size, maxSpareBytes)+64)} // a guess
-	e.message(m.ProtoReflect())
+	e.message(m.ProtoReflect(), nil)
 	if err := cmp.Or(e.err, proto.CheckInitialized(m)); err != nil {
 		return nil, err
 	}

@@ -187,7 +187,10 @@ func (r *RequestCtx) fingerprint(in proto.Message, body []byte, route *RouteCall
 		copy(sum[:], route.fingerprint(m))
 		return sum, nil
 	case in != nil:
-		body, err = codec.Marshal(txnlimit.WithoutUnknown(in))
+		body, err = codec.Marshal(in)
+		if err == nil && codec.ScanAs(in, body).Unknown() { // a scan is far cheaper than the search by reflection
+			body, err = codec.Marshal(txnlimit.WithoutUnknown(in))
+		}
 		if err != nil {
 			return sum, err
 		}

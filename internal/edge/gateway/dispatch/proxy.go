@@ -91,9 +91,10 @@ func addrOf(text string) (netip.Addr, bool) {
 
 // Address sets r.RemoteAddr to the client's address.
 func (c *Peers) Address(r *http.Request) {
-	r.RemoteAddr = c.proxies.client(r.RemoteAddr, r.Header.Values(ForwardedFor))
+	const name = "X-Forwarded-For" // any other spelling would be converted, for every request
+	r.RemoteAddr = c.proxies.client(r.RemoteAddr, r.Header[name])
 	// Do not pass on a header that the client may have forged.
-	r.Header.Del(ForwardedFor)
+	delete(r.Header, name)
 }
 
 // peer returns the client of a gRPC call, given its peer and its X-Forwarded-For values.
