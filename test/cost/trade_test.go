@@ -44,18 +44,18 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// The limits for one trade. They include the storage worker and the history. A trade allocates 8,000 to 8,800 bytes,
+// The limits for one trade. They include the storage worker and the history. A trade allocates about 6,000 bytes,
 // depending on how often the timing of the batches makes their buffers grow.
 const (
-	maxAllocations = 64
-	maxHeapBytes   = 9500
-	maxKafkaBytes  = 650
+	maxAllocations = 22
+	maxHeapBytes   = 7000
+	maxKafkaBytes  = 480
 )
 
-// The limits for one trade through an interceptor, which turns off the fast path.
+// The limits for one trade through an interceptor, which needs a goroutine, a context and decoded messages.
 const (
-	maxInterceptedAllocations = 130
-	maxInterceptedHeapBytes   = 15500
+	maxInterceptedAllocations = 100
+	maxInterceptedHeapBytes   = 15000
 )
 
 const (
