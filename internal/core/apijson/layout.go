@@ -57,9 +57,8 @@ func layoutOf(md protoreflect.MessageDescriptor) *layout {
 		return known.(*layout)
 	}
 	l := &layout{
-		descriptor: md,
-		name:       md.FullName(), isWellKnown: md.ParentFile().Package() == wellKnown, isExtendable: md.ExtensionRanges().Len() > 0,
-		hasNumbers: protowalk.HasField(md, codec.IsJSNumber),
+		descriptor: md, name: md.FullName(), isWellKnown: md.ParentFile().Package() == wellKnown,
+		isExtendable: md.ExtensionRanges().Len() > 0, hasNumbers: protowalk.HasField(md, codec.IsJSNumber),
 	}
 	for i := range md.Fields().Len() {
 		fd := md.Fields().Get(i)
