@@ -49,7 +49,7 @@ func setInputs(in *handlerctx.Inputs, v *rkcyv1.Visit, config any) {
 	t := v.Txn
 	in.TxnID = txn.ID(t.Id)
 	in.Effective = time.UnixMilli(txnstate.EffectiveTimeMs(v)).UTC()
-	if t.EndUser || t.CallerName != "" || t.CallerTenant != "" {
+	if txnstate.HasCaller(t) {
 		in.Caller = txnstate.CallerOf(t)
 	}
 	in.Config, _ = config.(*handlerctx.ConfigSet)

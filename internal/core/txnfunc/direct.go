@@ -47,7 +47,7 @@ func (b *Bound) Run(v *rkcyv1.Visit, host DirectHost, scratch *txnstate.Scratch,
 	t := wire.New[tx](scratch.Heap(), txType)
 	t.visit, t.txn, t.call = v, v.Txn, v.Txn.Call
 	t.host, t.direct, t.scratch, t.replay = host, host, scratch, noReplay
-	t.startMs, t.tracker = txnstate.EffectiveTimeMs(v), txnstate.TrackerOf(v)
+	t.nowMs, t.tracker = txnstate.EffectiveTimeMs(v), txnstate.TrackerOf(v)
 	if t.call.Precondition == nil { // otherwise each call has to be checked for whether it takes that
 		t.plainUntil = txnlimit.MaxSteps
 	}

@@ -438,3 +438,31 @@ func TestPlacementDoesNotChangeOutcome(t *testing.T) {
 		t.Errorf("the programs ended in the states %v", states)
 	}
 }
+
+// The edge reuses the memory of a transaction that has committed.
+func TestKeptTxDescribesItsOwnTransaction(t *testing.T) {
+	var kept txn.Tx
+	w := newWorld(t, body(func(tx txn.Tx) error {
+		kept = tx
+		return nil
+	}).function())
+	ann := txn.Caller{ID: "user:ann", Name: "ann", Tenant: "acme", EndUser: true}
+	started := w.visit.Txn
+	started.Caller, started.OriginalDueMs = ann.ID, 500
+	txnstate.SetCaller(started, ann)
+	id := txn.ID(started.Id)
+	if out := w.set().Run(w.visit, w); out.State != Returned {
+		t.Fatalf("the run has ended with %+v", out)
+	}
+
+	started.Reset()
+	started.Id, started.Caller, started.CallerName = make([]byte, len(id)), "user:bob", "bob"
+	asked := make(chan struct{})
+	go func() {
+		defer close(asked)
+		if kept.ID() != id || kept.Caller() != ann || kept.DueTime().UnixMilli() != 500 {
+			t.Errorf("got %v, %+v and %v; want %v, %+v and 500 ms", kept.ID(), kept.Caller(), kept.DueTime(), id, ann)
+		}
+	}()
+	<-asked
+}

@@ -34,6 +34,11 @@ func Guard(t *rkcyv1.Transaction) {
 	}
 }
 
+// HasCaller reports whether CallerOf returns more than the zero Caller.
+func HasCaller(t *rkcyv1.Transaction) bool {
+	return t.EndUser || t.CallerName != "" || t.CallerTenant != ""
+}
+
 // CallerOf returns the authenticated caller of t, or the zero Caller if it has none.
 func CallerOf(t *rkcyv1.Transaction) txn.Caller {
 	c := txn.Caller{Name: t.GetCallerName(), Tenant: t.GetCallerTenant(), EndUser: t.GetEndUser()}
