@@ -253,6 +253,32 @@ func TestWaitingWritesGetTheirTurnsTogether(t *testing.T) {
 	})
 }
 
+func TestOverdueTurnsAreNoBacklog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _ := newDelayedClient(t, 4096, time.Millisecond, time.Second)
+		var earlier sync.WaitGroup
+		defer earlier.Wait()
+		for range 62 {
+			earlier.Go(func() {
+				if _, err := c.Run(t.Context(), oneStep()); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		// The timer gives one group of turns at once, and then rests. The line is longer than the write's patience.
+		time.Sleep(maxRest)
+		synctest.Wait()
+		c.flow.mu.Lock()
+		line := time.Duration(c.flow.waiting) * time.Millisecond
+		c.flow.mu.Unlock()
+		ctx, cancel := context.WithTimeout(t.Context(), line*6/5)
+		defer cancel()
+		if _, err := c.Run(ctx, oneStep()); err != nil {
+			t.Errorf("behind writes that need %v: %v", line, err)
+		}
+	})
+}
+
 func TestFlowControlLeavesHalfOfTheEdgeToReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newDelayedClient(t, 8, 100*time.Millisecond, time.Minute)

@@ -14,8 +14,9 @@ const (
 	// The gate's timer waits for half the time that the waiting writes need, within these limits. Turns that fall due
 	// meanwhile are given together, so their writes share a commit, which costs as much as dozens of them.
 	minRest, maxRest = time.Millisecond, 20 * time.Millisecond
-	// timerSlack is how late a turn may be given without postponing the next. It covers the rest, and a late timer.
-	timerSlack = maxRest + 20*time.Millisecond
+	// timerSlack is how late a turn may be given, apart from that wait, without postponing the next. The spacing can be far
+	// shorter than the precision of a timer.
+	timerSlack = 20 * time.Millisecond
 	// turnMemory is the time without a turn after which a caller is a newcomer again.
 	turnMemory = 10 * time.Second
 	// allowance is the number of a newcomer's turns that cost nothing, if each write follows the turn of the one before.
@@ -134,8 +135,12 @@ func (g *flowGate) join(t *Turn, capacity int) (queued, refused bool) {
 	defer g.mu.Unlock()
 	now, line := t.arrived, g.lines[t.caller]
 	spacing, due := g.nextTurn(now)
+	ahead := time.Duration(len(line)) * spacing
+	if len(line) > 0 { // turns that have fallen due while the timer rests take no more time
+		ahead -= min(max(now.Sub(due), 0), maxRest)
+	}
 	switch {
-	case time.Duration(len(line))*spacing >= t.expires.Sub(now):
+	case ahead >= t.expires.Sub(now):
 		g.refusals.Backlog++
 		return false, true
 	case len(line) >= 8*(capacity-g.waiting): // no caller may take the last places from those who have none
@@ -234,7 +239,11 @@ func (g *flowGate) charge(t *Turn, now time.Time, spacing time.Duration) {
 		c.rank = now.Add(min(c.rank.Sub(now)+regularPrice*time.Duration(g.regulars)*spacing, 2*turnMemory))
 	}
 	g.callers[t.caller] = c
-	g.lastTurn = earlier(later(g.lastTurn.Add(spacing), now.Add(-timerSlack)), now) // unused turns are not saved up
+	late := timerSlack
+	if g.waiting > 0 { // the turn comes from the timer, which has rested
+		late += maxRest
+	}
+	g.lastTurn = earlier(later(g.lastTurn.Add(spacing), now.Add(-late)), now) // unused turns are not saved up
 }
 
 func later(a, b time.Time) time.Time {
