@@ -93,23 +93,6 @@ func (s *entries) end() entryID { return lists + entryID(s.used+s.free) }
 
 func (s *entries) bucket(hash uint32) *entryID { return &s.buckets[int(hash)&(len(s.buckets)-1)] }
 
-// findOwners sets owners to the entries that point to the items in the given places, or to none for an item that has been
-// freed. Nearly every access misses the processor's cache, so each pass takes one step for all items, and the misses overlap.
-func (s *entries) findOwners(owners []entryID, hashes []uint32, places []location) {
-	for i, hash := range hashes {
-		owners[i] = *s.bucket(hash)
-	}
-	for searching := true; searching; {
-		searching = false
-		for i, id := range owners {
-			e := s.at(id)
-			if id != none && e.at != places[i] {
-				owners[i], searching = e.chain, true
-			}
-		}
-	}
-}
-
 // oldest returns the first entry of a list, or the list itself if it is empty.
 func (s *entries) oldest(list entryID) entryID { return s.at(list).newer }
 
