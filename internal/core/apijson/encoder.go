@@ -9,8 +9,8 @@ import (
 	"math"
 	"slices"
 	"strconv"
-	"unicode/utf8"
 
+	"github.com/go-json-experiment/json/jsontext"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -21,6 +21,7 @@ const (
 	// wellKnown is the package of the types that can have a special JSON form.
 	wellKnown = "google.protobuf"
 	anyName   = wellKnown + ".Any"
+	valueName = wellKnown + ".Value"
 	nullName  = wellKnown + ".NullValue"
 )
 
@@ -247,40 +248,9 @@ func (e *encoder) float(v protoreflect.Value) {
 
 // text writes a string of the named field or message.
 func (e *encoder) text(s string, of protoreflect.FullName) {
-	if !utf8.ValidString(s) {
+	out, err := jsontext.AppendQuote(e.out, s)
+	if err != nil {
 		e.fail(fmt.Errorf("%s contains invalid UTF-8", of))
 	}
-	e.write(`"`)
-	from := 0
-	for i := range len(s) {
-		if c := s[i]; c < ' ' || c == '"' || c == '\\' {
-			e.write(s[from:i])
-			e.write(escape(c))
-			from = i + 1
-		}
-	}
-	e.write(s[from:])
-	e.write(`",`)
-}
-
-// escape returns the escape sequence for a quote, a backslash or a control character.
-func escape(c byte) string {
-	switch c {
-	case '"':
-		return `\"`
-	case '\\':
-		return `\\`
-	case '\b':
-		return `\b`
-	case '\f':
-		return `\f`
-	case '\n':
-		return `\n`
-	case '\r':
-		return `\r`
-	case '\t':
-		return `\t`
-	}
-	const hex = "0123456789abcdef"
-	return `\u00` + string(hex[c>>4]) + string(hex[c&0xf])
+	e.out = append(out, ',')
 }

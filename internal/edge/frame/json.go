@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/jsonread"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -33,24 +34,29 @@ func fieldsOf(m proto.Message) fields {
 	return out
 }
 
-// each calls set for the members of an object that are not null, and returns the first error. It goes on after one, so
-// that even the rejection of a request has its ID.
-func (f fields) each(object []byte, set func(field protowire.Number, value []byte) error) error {
-	members, first := membersOf(object)
+// each reads an object, and calls set for its members that are not null, to consume their values. It returns the first
+// error, but goes on after that, so that even the rejection of a request has its ID.
+func (f fields) each(in *jsonread.Reader, set func(field protowire.Number) error) (first error) {
+	if err := enter(in, '{'); err != nil {
+		return err
+	}
 	var seen uint64
-	for members.next() {
-		switch field := f[string(members.name)]; {
-		case field == 0 && first == nil:
-			first = fmt.Errorf("unknown field %q", members.name)
-		case seen&(1<<field) != 0 && first == nil:
-			first = fmt.Errorf("field %q is given twice", members.name)
-		default:
-			seen |= 1 << field
-			if string(members.value) == "null" {
-				continue
+	for in.More() {
+		name := in.Name()
+		field := f[string(name)]
+		repeated := seen&(1<<field) != 0
+		seen |= 1 << field
+		switch {
+		case field == 0 || repeated:
+			in.Value()
+			if first == nil && field == 0 {
+				first = fmt.Errorf("unknown field %q", name)
+			} else if first == nil {
+				first = fmt.Errorf("field %q is given twice", name)
 			}
-			if err := set(field, members.value); err != nil && first == nil {
-				first = fmt.Errorf("%s: %w", members.name, err)
+		case !in.Null():
+			if err := set(field); err != nil && first == nil {
+				first = fmt.Errorf("%s: %w", name, err)
 			}
 		}
 	}
@@ -58,77 +64,91 @@ func (f fields) each(object []byte, set func(field protowire.Number, value []byt
 }
 
 func splitJSON(requests [][]byte, data []byte) (_ [][]byte, cancels []string, err error) {
-	if err := checkJSON(data); err != nil {
-		return nil, nil, err
-	}
-	err = frameFields.each(data, func(field protowire.Number, value []byte) error {
-		list, err := elementsOf(value)
-		for err == nil && len(requests)+len(cancels) <= MaxItems && list.next() {
-			if field == frameRequests {
-				requests = append(requests, list.value)
-				continue
+	err = readJSON(data, func(in *jsonread.Reader) error {
+		return frameFields.each(in, func(field protowire.Number) (first error) {
+			if err := enter(in, '['); err != nil {
+				return err
 			}
-			var id string
-			id, err = stringOf(list.value, "")
-			cancels = append(cancels, id)
-		}
-		return err
+			for in.More() {
+				switch value := in.Value(); {
+				case first != nil, len(requests)+len(cancels) > MaxItems: // the frame will be rejected
+				case field == frameRequests:
+					requests = append(requests, value)
+				default:
+					var id string
+					id, first = stringOf(value, "")
+					cancels = append(cancels, id)
+				}
+			}
+			return first
+		})
 	})
 	return requests, cancels, err
 }
 
 func (d *Decoder) requestFromJSON(data []byte) (r Request, err error) {
-	err = envelopeFields.each(data, func(field protowire.Number, value []byte) (err error) {
-		switch field {
-		case envelopeMethod:
-			r.Method, err = stringOf(value, d.method)
-		case envelopeID:
-			r.ID, err = stringOf(value, "")
-		case envelopeKey:
-			r.Key, err = stringOf(value, "")
-		case envelopeHeaders:
-			r.Header, err = headerFromJSON(value)
-		case envelopeTimeout:
-			var timeout durationpb.Duration
-			if protojson.Unmarshal(value, &timeout) != nil || timeout.AsDuration() <= 0 {
-				return errors.New(`not a duration greater than 0, such as "1.5s"`)
-			}
-			r.Timeout = timeout.AsDuration()
-		case envelopeBody:
-			r.Body = value
-		case envelopeAccepted:
-			r.Accepted = string(value) == "true"
-			if !r.Accepted && string(value) != "false" {
-				return errors.New("neither true nor false")
-			}
-		}
-		return err
+	err = readJSON(data, func(in *jsonread.Reader) error {
+		return envelopeFields.each(in, func(field protowire.Number) error { return d.readField(in, field, &r) })
 	})
 	d.method = r.Method
 	return r, err
 }
 
-func headerFromJSON(object []byte) (header []Field, _ error) {
-	members, err := membersOf(object)
-	for err == nil && members.next() {
-		f := Field{Name: string(bytes.ToLower(members.name))}
-		f.Value, err = stringOf(members.value, "")
+// readField consumes the value of a field of an envelope.
+func (d *Decoder) readField(in *jsonread.Reader, field protowire.Number, r *Request) (err error) {
+	if field == envelopeHeaders {
+		r.Header, err = readHeader(in)
+		return err
+	}
+	switch value := in.Value(); field {
+	case envelopeMethod:
+		r.Method, err = stringOf(value, d.method)
+	case envelopeID:
+		r.ID, err = stringOf(value, "")
+	case envelopeKey:
+		r.Key, err = stringOf(value, "")
+	case envelopeTimeout:
+		var timeout durationpb.Duration
+		if protojson.Unmarshal(value, &timeout) != nil || timeout.AsDuration() <= 0 {
+			return errors.New(`not a duration greater than 0, such as "1.5s"`)
+		}
+		r.Timeout = timeout.AsDuration()
+	case envelopeBody:
+		r.Body = value
+	case envelopeAccepted:
+		r.Accepted = string(value) == "true"
+		if !r.Accepted && string(value) != "false" {
+			return errors.New("neither true nor false")
+		}
+	}
+	return err
+}
+
+func readHeader(in *jsonread.Reader) (header []Field, err error) {
+	if err := enter(in, '{'); err != nil {
+		return nil, err
+	}
+	for in.More() {
+		name, value := in.Name(), in.Value()
+		if err != nil {
+			continue
+		}
+		f := Field{Name: string(bytes.ToLower(name))}
+		f.Value, err = stringOf(value, "")
 		switch {
 		case len(header) == maxHeaders:
-			return nil, errHeaders
+			header, err = nil, errHeaders
 		case indexOf(header, f.Name) >= 0:
-			return nil, fmt.Errorf("%q is given twice", f.Name)
+			header, err = nil, fmt.Errorf("%q is given twice", f.Name)
+		default:
+			header = append(header, f)
 		}
-		header = append(header, f)
 	}
 	return header, err
 }
 
 // EnvelopeFromJSON decodes a single envelope.
 func EnvelopeFromJSON(data []byte) (*edgev1.Envelope, error) {
-	if err := checkJSON(data); err != nil {
-		return nil, err
-	}
 	r, err := new(Decoder).requestFromJSON(data)
 	if err != nil {
 		return nil, err
@@ -205,26 +225,27 @@ func serverFromJSON(data []byte, out *edgev1.ServerFrame) error {
 // replaceBodies replaces the body of an object, or those of the objects in its lists. A body becomes the last member,
 // and an empty one is left out.
 func replaceBodies(object []byte, replace func([]byte) []byte) []byte {
-	members, err := membersOf(object)
-	if err != nil {
+	in := jsonread.Open(object)
+	defer in.Close()
+	if !in.Enter('{') {
 		return object
 	}
 	var out [][]byte
 	var body []byte
-	for members.next() {
-		value := members.value
-		if string(members.name) == "body" {
-			body = replace(value)
-			continue
-		}
-		if list, err := elementsOf(value); err == nil {
+	for in.More() {
+		name := string(in.Name())
+		switch {
+		case name == "body":
+			body = replace(in.Value())
+		case in.Enter('['):
 			var elements [][]byte
-			for list.next() {
-				elements = append(elements, replaceBodies(list.value, replace))
+			for in.More() {
+				elements = append(elements, replaceBodies(in.Value(), replace))
 			}
-			value = fmt.Appendf(nil, "[%s]", bytes.Join(elements, []byte(",")))
+			out = append(out, fmt.Appendf(appendString(nil, name), ":[%s]", bytes.Join(elements, []byte(","))))
+		default:
+			out = append(out, fmt.Appendf(appendString(nil, name), ":%s", in.Value()))
 		}
-		out = append(out, fmt.Appendf(appendString(nil, string(members.name)), ":%s", value))
 	}
 	if len(body) > 0 {
 		out = append(out, fmt.Appendf(nil, `"body":%s`, body))

@@ -2,17 +2,20 @@ package frame
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"strconv"
 	"unicode/utf16"
 	"unicode/utf8"
+
+	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/jsonread"
 )
 
-// This file splits JSON that checkJSON has accepted. encoding/json would validate and copy a body again at each level
-// of its frame, which costs more than its transaction.
-
+// checkJSON explains what a jsonread.Reader refuses.
 func checkJSON(data []byte) error {
 	if !utf8.Valid(data) {
 		return errors.New("not valid UTF-8")
@@ -51,87 +54,41 @@ func CheckEscapes(data []byte) error {
 	}
 }
 
-// items reads the members of an object, or the elements of an array. The zero value has none.
-type items struct {
-	// name is nil in an array. value has no surrounding space.
-	name, value []byte
-
-	rest []byte // starts at the bracket or the comma before the next item
+// readJSON calls read, which must consume one value of data. Invalid JSON takes precedence over the error of read.
+func readJSON(data []byte, read func(*jsonread.Reader) error) error {
+	in := jsonread.Open(data)
+	err := read(in)
+	if !in.Close() {
+		return cmp.Or(checkJSON(data), errors.New("not valid JSON"))
+	}
+	return err
 }
 
-func membersOf(value []byte) (items, error) { return itemsOf(value, '{', "not a JSON object") }
-
-func elementsOf(value []byte) (items, error) { return itemsOf(value, '[', "not a list") }
-
-func itemsOf(value []byte, bracket byte, otherwise string) (items, error) {
-	value = bytes.TrimSpace(value)
-	if value[0] != bracket {
-		return items{}, errors.New(otherwise)
+// enter moves into an object or a list. If the next value is something else, it consumes that, and returns an error.
+func enter(in *jsonread.Reader, bracket byte) error {
+	if in.Enter(bracket) {
+		return nil
 	}
-	return items{rest: value[:len(value)-1]}, nil
-}
-
-// next advances to the next item, and reports whether there is one.
-func (it *items) next() bool {
-	it.cut()
-	if len(it.rest) > 0 && it.rest[0] == ':' {
-		it.name = unquote(it.value)
-		it.cut()
+	in.Value()
+	if bracket == '[' {
+		return errors.New("not a list")
 	}
-	return len(it.value) > 0
-}
-
-// cut moves the text up to the next colon or comma of this level to it.value.
-func (it *items) cut() {
-	data, at := it.rest, min(1, len(it.rest))
-	from := at
-	for depth := 0; at < len(data) && (depth > 0 || data[at] != ',' && data[at] != ':'); at++ {
-		switch data[at] {
-		case '{', '[':
-			depth++
-		case '}', ']':
-			depth--
-		case '"':
-			for at++; data[at] != '"'; at++ {
-				if data[at] == '\\' {
-					at++
-				}
-			}
-		}
-	}
-	it.value, it.rest = bytes.TrimSpace(data[from:at]), data[at:]
-}
-
-// unquote returns the text of a JSON string, which may be a part of it.
-func unquote(value []byte) []byte {
-	if bytes.IndexByte(value, '\\') < 0 {
-		return value[1 : len(value)-1]
-	}
-	var s string
-	_ = json.Unmarshal(value, &s) // cannot fail: it is a valid string
-	return []byte(s)
+	return errors.New("not a JSON object")
 }
 
 // stringOf is like text for a JSON value.
 func stringOf(value []byte, likely string) (string, error) {
-	if value[0] != '"' {
+	switch text, isString := jsonread.Text(value); {
+	case !isString:
 		return "", errors.New("not a string")
+	case string(text) == likely:
+		return likely, nil
+	default:
+		return string(text), nil
 	}
-	return text(unquote(value), likely)
 }
 
 func appendString(b []byte, s string) []byte {
-	out := append(b, '"')
-	for i := range len(s) {
-		switch c := s[i]; {
-		case c < ' ' || c > '~':
-			quoted, _ := json.Marshal(s) // cannot fail for a string
-			return append(b, quoted...)
-		case c == '"' || c == '\\': // every ETag has quotes
-			out = append(out, '\\', c)
-		default:
-			out = append(out, c)
-		}
-	}
-	return append(out, '"')
+	b, _ = jsontext.AppendQuote(b, s) // the error only says that it has replaced invalid UTF-8
+	return b
 }

@@ -81,6 +81,9 @@ func logWithoutJSON(logger *slog.Logger, m proto.Message) {
 // DecodeJSON decodes a request of the method, or a part of one, accepting both proto and JSON field names. It rejects
 // numbers that would lose precision, and unknown fields unless the method ignores them.
 func (m *Method) DecodeJSON(data []byte, in proto.Message) error {
+	if apijson.UnmarshalPlain(data, in) {
+		return nil
+	}
 	if !utf8.Valid(data) {
 		return fmt.Errorf("the body is not valid UTF-8 (at byte %d)", invalidAt(data))
 	}

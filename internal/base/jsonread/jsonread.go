@@ -1,0 +1,99 @@
+// Package jsonread walks through JSON that is in memory, without copying it. It validates as it goes, and refuses
+// invalid UTF-8 and unpaired surrogates too. A name may repeat within an object.
+package jsonread
+
+import (
+	"bytes"
+	"sync"
+
+	"github.com/go-json-experiment/json/jsontext"
+)
+
+// Reader reads one JSON value. Once it has met invalid JSON, it finds nothing more.
+type Reader struct {
+	decoder jsontext.Decoder
+	// source is a bytes.Buffer, because the decoder copies from any other reader.
+	source  bytes.Buffer
+	invalid bool
+}
+
+var (
+	readers     = sync.Pool{New: func() any { return new(Reader).reset() }}
+	namesRepeat = jsontext.AllowDuplicateNames(true)
+)
+
+func (r *Reader) reset() *Reader {
+	r.source, r.invalid = bytes.Buffer{}, false
+	r.decoder.Reset(&r.source, namesRepeat)
+	return r
+}
+
+// Open returns a Reader for data. What its methods return may be part of data.
+func Open(data []byte) *Reader {
+	r := readers.Get().(*Reader)
+	r.source = *bytes.NewBuffer(data)
+	return r
+}
+
+// Close ends the use of r. It reports whether r has read all of the data, and that was one valid value.
+func (r *Reader) Close() (valid bool) {
+	_, values := r.decoder.StackIndex(0)
+	valid = !r.invalid && values == 1 && r.decoder.StackDepth() == 0 && len(bytes.TrimLeft(r.decoder.UnreadBuffer(), " \t\r\n")) == 0
+	readers.Put(r.reset())
+	return valid
+}
+
+// Enter moves past the next token if that is the given bracket, '{' or '[', and reports whether it was.
+func (r *Reader) Enter(bracket byte) bool { return r.skip(jsontext.Kind(bracket)) }
+
+// Null moves past the next value if that is null, and reports whether it was.
+func (r *Reader) Null() bool { return r.skip(jsontext.KindNull) }
+
+func (r *Reader) skip(kind jsontext.Kind) bool {
+	if r.invalid || r.decoder.PeekKind() != kind {
+		return false
+	}
+	_, err := r.decoder.ReadToken()
+	r.invalid = err != nil
+	return !r.invalid
+}
+
+// More reports whether the current object or array has another item. If not, it moves past the closing bracket.
+func (r *Reader) More() bool {
+	switch next := r.decoder.PeekKind(); next {
+	case jsontext.KindEndObject, jsontext.KindEndArray:
+		r.skip(next)
+		return false
+	case jsontext.KindInvalid:
+		r.invalid = true
+	}
+	return !r.invalid
+}
+
+// Value returns the next value without surrounding space, or nil if it is invalid.
+func (r *Reader) Value() []byte {
+	value, err := r.decoder.ReadValue()
+	r.invalid = r.invalid || err != nil
+	if r.invalid {
+		return nil
+	}
+	return value
+}
+
+// Name returns the name of the next member of an object.
+func (r *Reader) Name() []byte {
+	name, _ := Text(r.Value()) // the decoder accepts nothing but a string here
+	return name
+}
+
+// Text returns the text in a result of Reader.Value, and whether that is a string.
+func Text(value []byte) (text []byte, isString bool) {
+	switch {
+	case len(value) == 0 || value[0] != '"':
+		return nil, false
+	case bytes.IndexByte(value, '\\') < 0:
+		return value[1 : len(value)-1], true
+	}
+	text, _ = jsontext.AppendUnquote(nil, value) // cannot fail: the string is valid
+	return text, true
+}
