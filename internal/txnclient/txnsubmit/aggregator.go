@@ -41,6 +41,8 @@ const (
 	// laneWindow is the number of a partition's batches that its owner may have at a time. With more than one, the
 	// owner runs new requests while it commits earlier ones.
 	laneWindow = 8
+	// fullOffer is the number of requests that make up for the cost of a batch; see lane.isDue.
+	fullOffer = 32
 	// laneBytes limits the requests that wait in a partition's send queue. The limits on calls do not, because a request
 	// stays when its caller stops waiting. Each request counts receiptBytes more than its size.
 	laneBytes, receiptBytes = 64 << 20, 2 << 10
@@ -52,7 +54,7 @@ const (
 )
 
 // Aggregator is a Queue that numbers requests and chooses their route. It sends nothing for a partition while one of its
-// batches is on the way to the log, or laneWindow of them are with its owner. Requests added in the meantime share the
+// batches is on the way to the log, or its owner is busy with enough others. Requests added in the meantime share the
 // next batch. It thus adds no latency under light load, and the cost per request falls as the load grows. It does not
 // guarantee the order of requests. It is safe for concurrent use.
 //
@@ -81,6 +83,8 @@ type lane struct {
 	bytes   int // of the waiting batches
 	// offered and logging are the numbers of batches that are with the owner and on the way to the log.
 	offered, logging int
+	// owned is the number of requests in the offered batches.
+	owned int
 	// requests is the number of requests in the last batch sent.
 	requests int
 	// writer is the writer id of the lane's requests. It is replaced once its expiry time has
@@ -135,6 +139,15 @@ func (l *lane) beginBatch() {
 	})
 }
 
+// isDue reports whether the first waiting batch should be sent now. While the owner is busy with many requests, a few
+// more can wait for company. Otherwise single calls would use up the window, and keep those behind them from the next commit.
+func (l *lane) isDue() bool {
+	if len(l.waiting) == 0 || l.logging > 0 || l.offered >= laneWindow {
+		return false
+	}
+	return l.owned < laneWindow || len(l.waiting) > 1 || len(l.waiting[0].requests) >= min(l.owned/2, fullOffer)
+}
+
 // take removes the first waiting batch.
 func (l *lane) take() *batch {
 	b := l.waiting[0]
@@ -187,7 +200,7 @@ func (a *Aggregator) Flush() {
 	var batches []*batch
 	a.mu.Lock()
 	for _, l := range a.queued {
-		for len(l.waiting) > 0 && l.logging == 0 && l.offered < laneWindow {
+		for l.isDue() {
 			b := l.take()
 			a.wg.Add(1)
 			if a.owner == nil || b.bytes > logrecord.MaxAggregateBytes || time.Now().Before(l.pausedUntil) {
@@ -196,6 +209,7 @@ func (a *Aggregator) Flush() {
 				continue
 			}
 			l.offered++
+			l.owned += len(b.requests)
 			batches = append(batches, b)
 		}
 	}
@@ -217,6 +231,7 @@ func (a *Aggregator) returned(b *batch, err error) {
 	unsure := err != nil && !errors.Is(err, txnstate.ErrNotTaken)
 	a.mu.Lock()
 	b.lane.offered--
+	b.lane.owned -= len(b.requests)
 	if err != nil {
 		b.lane.logging++
 	}
