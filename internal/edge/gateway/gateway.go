@@ -35,7 +35,7 @@ type Gateway struct {
 	health      *health.Server
 	connections *dispatch.Connections
 
-	draining chan struct{} // closed when built-in streams and WebSockets must finish
+	beginDrain context.CancelFunc // makes built-in streams and WebSockets finish
 	// abortSockets cancels sockets.Work, which must exist before Serve, because the tunnel may start first.
 	abortSockets context.CancelFunc
 
@@ -55,16 +55,17 @@ func New(cfg dispatch.Config, services ...dispatch.Service) (_ *Gateway, err err
 	if err != nil {
 		return nil, err
 	}
+	draining, beginDrain := context.WithCancel(context.Background())
 	s := &Gateway{
 		calls: c, health: health.NewServer(),
-		draining: make(chan struct{}), serving: true, connections: &dispatch.Connections{Limit: dispatch.MaxConnections()},
+		beginDrain: beginDrain, serving: true, connections: &dispatch.Connections{Limit: dispatch.MaxConnections()},
 	}
 	s.sockets = &httpapi.Sockets{
-		Calls: c, Draining: s.draining, Stopping: httpapi.Stopping(0),
+		Calls: c, Draining: draining, Stopping: httpapi.Stopping(0),
 		Origins: &httpapi.Origins{Pages: cfg.AllowedOrigins, Hosts: httpapi.AllowedHosts(cfg)},
 	}
 	s.sockets.Work, s.abortSockets = context.WithCancel(context.Background()) // Serve calls it
-	s.grpc, err = grpcapi.New(c, s.draining)
+	s.grpc, err = grpcapi.New(c, draining.Done())
 	if err != nil {
 		s.abortSockets()
 		return nil, err
@@ -191,7 +192,7 @@ func (s *Gateway) drain(web *http.Server, delay time.Duration, abort context.Can
 	}
 	s.sockets.Close()
 	s.calls.EndSubscriptions()
-	close(s.draining)
+	s.beginDrain()
 	timeout := time.NewTimer(s.calls.Config.DrainTimeout)
 	defer timeout.Stop()
 	end, giveUp := context.WithCancel(context.Background())

@@ -50,8 +50,8 @@ type Config struct {
 	Dispatch func([]Arrival)
 	// Status returns the error with which to reject a request or a frame.
 	Status func(codes.Code, string) *status.Status
-	// Draining is closed when the connection must reject new calls with Stopping, and close after the running ones.
-	Draining <-chan struct{}
+	// Draining ends when the connection must reject new calls with Stopping, and close after the running ones.
+	Draining context.Context //nolint:containedctx // it is a signal for all connections
 	Stopping *status.Status
 	// MaxCalls limits the pending calls. Further ones are rejected with Full.
 	MaxCalls int
@@ -72,7 +72,7 @@ type Config struct {
 type Conn struct {
 	cfg       Config
 	transport Transport
-	wake      chan struct{} // wakes the writer
+	wake      chan bool     // wakes the writer, and says whether further responses may follow soon
 	paused    atomic.Bool   // the reader is waiting for the outbox to shrink, or for Config.Pace
 	frames    atomic.Uint64 // number of frames read
 
@@ -87,7 +87,9 @@ type Conn struct {
 	writing  int           // the size of the frame that the writer has taken from the outbox
 	space    chan struct{} // closed when the outbox shrinks; nil if there are no waiters
 	draining bool
-	end      error // set once; nothing is sent after that
+	active   time.Time   // when the writer last sent a frame
+	idle     *time.Timer // calls closeIfIdle
+	end      error       // set once; nothing is sent after that
 }
 
 // Call is a request that has not been answered yet.
@@ -108,7 +110,7 @@ type Arrival struct {
 // New returns a connection, which Serve starts.
 func New(cfg Config, t Transport) *Conn {
 	return &Conn{
-		cfg: cfg, transport: t, wake: make(chan struct{}, 1), decoder: frame.Decoder{Codec: cfg.Codec}, pending: map[string]*Call{},
+		cfg: cfg, transport: t, wake: make(chan bool, 1), decoder: frame.Decoder{Codec: cfg.Codec}, pending: map[string]*Call{},
 	}
 }
 
@@ -116,6 +118,10 @@ func New(cfg Config, t Transport) *Conn {
 // them.
 func (c *Conn) Serve(ctx context.Context) {
 	defer context.AfterFunc(ctx, c.abort)()
+	if c.cfg.Draining != nil {
+		defer context.AfterFunc(c.cfg.Draining, c.drain)()
+	}
+	defer c.watchIdle().Stop()
 	written := make(chan struct{})
 	go func() {
 		defer close(written)

@@ -161,9 +161,10 @@ func (c *Conn) freed() {
 // reportUnsent calls Config.Unsent. c.mu must be held.
 func (c *Conn) reportUnsent() { c.cfg.Unsent(c.outbox.bytes + c.writing) }
 
+// wakeWriter makes the writer look at the outbox. c.mu must be held.
 func (c *Conn) wakeWriter() {
 	select {
-	case c.wake <- struct{}{}:
+	case c.wake <- len(c.pending) > 0:
 	default:
 	}
 }
@@ -172,9 +173,6 @@ func (c *Conn) wakeWriter() {
 func (c *Conn) write() {
 	stalled := time.AfterFunc(c.cfg.WriteTimeout, c.abort)
 	stalled.Stop()
-	idle := time.NewTimer(c.cfg.IdleTimeout)
-	defer idle.Stop()
-	draining, active := c.cfg.Draining, time.Now()
 	var data []byte
 	for {
 		var end error
@@ -189,31 +187,13 @@ func (c *Conn) write() {
 			if err != nil {
 				c.abort()
 			}
-			active = time.Now()
-			if !isClosed(draining) { // under load, the select below is never reached
-				continue
-			}
-		}
-		select {
-		case <-c.wake:
+		default:
 			// The scheduler runs a goroutine that was just woken before all others. Let the calls that are about to
 			// end share the frame.
-			runtime.Gosched()
-		case <-draining:
-			draining = nil
-			c.drain()
-		case <-idle.C:
-			idle.Reset(c.closeIfIdle(time.Since(active)))
+			if more := <-c.wake; more {
+				runtime.Gosched()
+			}
 		}
-	}
-}
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
 	}
 }
 
@@ -224,6 +204,9 @@ func (c *Conn) next(written []byte) ([]byte, error) {
 	defer c.mu.Unlock()
 	defer c.reportUnsent()
 	c.writing = 0
+	if written != nil {
+		c.active = time.Now()
+	}
 	o := &c.outbox
 	if c.draining && len(c.pending) == 0 && len(o.frames) == 0 {
 		c.close(ErrDrained)
@@ -251,17 +234,25 @@ func (c *Conn) next(written []byte) ([]byte, error) {
 	return f.data, nil
 }
 
-// closeIfIdle closes the connection if it has no calls, and has sent nothing for IdleTimeout. It returns the time until
-// the next check.
-func (c *Conn) closeIfIdle(silent time.Duration) time.Duration {
+// watchIdle starts the timer that calls closeIfIdle.
+func (c *Conn) watchIdle() *time.Timer {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	switch {
-	case len(c.pending) > 0 || len(c.outbox.frames) > 0:
+	c.active, c.idle = time.Now(), time.AfterFunc(c.cfg.IdleTimeout, c.closeIfIdle)
+	return c.idle
+}
+
+// closeIfIdle closes the connection if it has no calls, and has sent nothing for IdleTimeout.
+func (c *Conn) closeIfIdle() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch silent := time.Since(c.active); {
+	case c.end != nil:
+	case len(c.pending) > 0 || len(c.outbox.frames) > 0 || c.writing > 0:
+		c.idle.Reset(c.cfg.IdleTimeout)
 	case silent < c.cfg.IdleTimeout:
-		return c.cfg.IdleTimeout - silent
+		c.idle.Reset(c.cfg.IdleTimeout - silent)
 	default:
 		c.close(ErrIdle)
 	}
-	return c.cfg.IdleTimeout
 }

@@ -43,7 +43,7 @@ func (g *Handler) serveTransfer(w http.ResponseWriter, r *http.Request, m *dispa
 	defer stop()
 	cfg := dispatch.TransferConfig{
 		Writer: w, Rest: in.rest, Timeout: in.timeout, SlowHolders: g.slowHolders,
-		Request: in.reservation, Subscription: g.Admission.Empty(in.client.Account), Draining: g.sockets.Draining,
+		Request: in.reservation, Subscription: g.Admission.Empty(in.client.Account), Draining: g.sockets.Draining.Done(),
 	}
 	if check, caller := g.Config.CheckCall, access.CallerFrom(ctx); check != nil {
 		cfg.Check = func() error { return check(caller, m.Name) }

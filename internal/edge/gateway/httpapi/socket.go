@@ -26,7 +26,7 @@ import (
 type Sockets struct {
 	*dispatch.Calls
 	Origins  *Origins
-	Draining <-chan struct{}
+	Draining context.Context //nolint:containedctx // it ends when the drain begins
 	// Stopping rejects a call on a connection that is draining. The client can go to another edge at once.
 	Stopping *status.Status
 	// Work is canceled when the graceful shutdown times out, which cancels the contexts of all open
