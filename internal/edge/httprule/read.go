@@ -246,5 +246,10 @@ func (r *Rule) HasEmptySegment(path string, values map[string]string) bool {
 		return false
 	}
 	trailing := strings.HasSuffix(path, "/") && !strings.HasSuffix(r.Path, "/")
-	return trailing || strings.Contains(path, "//") || slices.Contains(slices.Collect(maps.Values(values)), "")
+	for _, value := range values {
+		if value == "" {
+			return true
+		}
+	}
+	return trailing || strings.Contains(path, "//")
 }

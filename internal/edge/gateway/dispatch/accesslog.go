@@ -187,9 +187,10 @@ type Recorder struct {
 func (w *Recorder) WriteHeader(code int) {
 	if w.Code == 0 && code >= 200 {
 		w.Code = code
-		w.Header().Set("X-Content-Type-Options", "nosniff")
-		if w.Header().Get("Cache-Control") == "" {
-			w.Header().Set("Cache-Control", "no-store")
+		h := w.Header()
+		SetHeaderValue(h, "X-Content-Type-Options", "nosniff")
+		if HeaderValue(h, "Cache-Control") == "" {
+			SetHeaderValue(h, "Cache-Control", "no-store")
 		}
 		if w.Trace != "" && w.Header().Get(ReturnedHeaders[txnctx.HeaderTraceparent]) == "" {
 			w.Header().Set(ReturnedHeaders[txnctx.HeaderTraceparent], w.Trace)

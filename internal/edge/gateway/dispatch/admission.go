@@ -95,6 +95,6 @@ func (l *Limits) DescribeLimits(h http.Header, who admission.Caller, full bool) 
 	if q.Wait > 0 {
 		left += ";t=" + strconv.FormatInt(quantity.CeilSeconds(q.Wait), 10)
 	}
-	h.Set(RatePolicyHeader, policy)
-	h.Set(RateLimitHeader, left)
+	SetHeaderValue(h, RatePolicyHeader, policy)
+	SetHeaderValue(h, RateLimitHeader, left)
 }

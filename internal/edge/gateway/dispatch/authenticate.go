@@ -270,7 +270,7 @@ func CredentialsError(ctx context.Context) error {
 // httpCredentials extracts the credentials of an HTTP request, including a token in the
 // subprotocols of a WebSocket handshake.
 func httpCredentials(r *http.Request) auth.Credentials {
-	c := auth.Credentials{Authorization: r.Header["Authorization"], APIKey: r.Header["X-Api-Key"]}
+	c := auth.Credentials{Authorization: r.Header[webNames[AuthorizationKey]], APIKey: r.Header[webNames[APIKeyKey]]}
 	if r.TLS != nil {
 		c.Certificate = leaf(r.TLS.VerifiedChains)
 	}

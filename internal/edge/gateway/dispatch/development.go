@@ -108,6 +108,9 @@ type Warnings struct {
 
 // Once logs a mistake once for each method, route or Concern, which kind and name identify.
 func (w *Warnings) Once(message, kind, name string, args ...any) {
+	if _, logged := w.logged.Load([3]string{message, kind, name}); logged { // unlike a store, this allocates nothing
+		return
+	}
 	if _, logged := w.logged.LoadOrStore([3]string{message, kind, name}, true); !logged {
 		w.logger.With(kind, name).Warn(message, args...)
 	}

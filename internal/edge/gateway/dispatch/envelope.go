@@ -77,7 +77,12 @@ func DecodeBody(format frame.Codec, m *Method, body []byte, v any) error {
 }
 
 func Printable(value string) bool {
-	return !strings.ContainsFunc(value, func(r rune) bool { return r < ' ' || r > '~' })
+	for i := range len(value) {
+		if value[i] < ' ' || value[i] > '~' {
+			return false
+		}
+	}
+	return true
 }
 
 func NotPrintable(name string) *status.Status {

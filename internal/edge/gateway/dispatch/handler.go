@@ -9,7 +9,6 @@ import (
 	"go.opentelemetry.io/otel/trace"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
@@ -56,9 +55,7 @@ func (c *Invoker) NewContext(r *RequestCtx) (context.Context, context.CancelFunc
 	ctx := c.admission.NewContext(r.Client.attach(r.Conn.Ctx), r.Client.Account)
 	ctx = txnctx.WithRequest(ctx, r.Target.ShortName, r.Client.Name)
 	ctx = c.development.logConcealed(ctx, r.Target)
-	if r.Conn.peer != nil {
-		ctx = peer.NewContext(ctx, r.Conn.peer)
-	}
+	ctx = r.Conn.withPeer(ctx)
 	if r.span != nil {
 		ctx = trace.ContextWithSpan(ctx, r.span)
 	}

@@ -32,6 +32,20 @@ var ReturnedHeaders = map[string]string{
 	"traceparent": "Traceparent",
 }
 
+// The methods of http.Header convert a name to its canonical spelling, which costs more than the lookup. The code that every
+// request passes therefore uses these two functions.
+
+// HeaderValue is http.Header.Get for a canonical name.
+func HeaderValue(h http.Header, name string) string {
+	if values := h[name]; len(values) > 0 {
+		return values[0]
+	}
+	return ""
+}
+
+// SetHeaderValue is http.Header.Set for a canonical name.
+func SetHeaderValue(h http.Header, name, value string) { h[name] = []string{value} }
+
 // SocketPath is the HTTP path of the WebSocket endpoint.
 const SocketPath = "/v1/ws"
 

@@ -4,8 +4,6 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
-
-	"google.golang.org/grpc/peer"
 )
 
 // This file provides the three layers of context that package edge describes. Only the application's code can ask for
@@ -34,11 +32,7 @@ type Layers struct {
 
 // clientContext returns a context that has the client of the call and its address, but nothing else of the call.
 func (l Layers) clientContext() context.Context {
-	ctx := l.client.attach(l.conn.Ctx)
-	if l.conn.peer != nil {
-		ctx = peer.NewContext(ctx, l.conn.peer)
-	}
-	return ctx
+	return l.conn.withPeer(l.client.attach(l.conn.Ctx))
 }
 
 type layersKey struct{}

@@ -91,7 +91,7 @@ func addrOf(text string) (netip.Addr, bool) {
 
 // Address sets r.RemoteAddr to the client's address.
 func (c *Peers) Address(r *http.Request) {
-	const name = "X-Forwarded-For" // any other spelling would be converted, for every request
+	name := webNames[ForwardedFor]
 	r.RemoteAddr = c.proxies.client(r.RemoteAddr, r.Header[name])
 	// Do not pass on a header that the client may have forged.
 	delete(r.Header, name)

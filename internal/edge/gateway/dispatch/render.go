@@ -157,18 +157,43 @@ func (c *Invoker) render(r *RequestCtx, resolve access.Resolver, a *answer, vers
 	return c.renderValue(r, resolve, a.value, a.authorized, version, hashed)
 }
 
-// renderValue is render for the result of a transaction, which other calls may share.
+// renderValue is render for the result of a transaction.
 func (c *Invoker) renderValue(
 	r *RequestCtx, resolve access.Resolver, value []byte, authorized bool, version uint64, hashed bool,
 ) (rendering, error) {
-	memo, caller := r.memo.Load(), r.Client.Caller
-	key := resultKey{r.Target, r.Conn.Codec, caller.EndUser && r.needsRules(), r.masksSensitive()}
+	if memo := r.memo.Load(); memo != nil {
+		return c.renderShared(r, memo, resolve, value, authorized, version, hashed)
+	}
+	m, err := r.decodeValue(value)
+	if err == nil {
+		m, err = c.visibility.mask(r, resolve, access.Response{Message: m, Authorized: authorized, Owned: true})
+	}
+	if err != nil {
+		return rendering{}, err
+	}
+	return c.encode(r.Conn.Codec, m, version, hashed)
+}
+
+// isMasked reports whether the visibility rules may hide a part of the response.
+func (r *RequestCtx) isMasked() bool { return r.Client.Caller.EndUser && r.needsRules() }
+
+func (r *RequestCtx) decodeValue(value []byte) (proto.Message, error) {
+	out := r.Target.Output.New().Interface()
+	if err := codec.UnmarshalTransient(value, out, r.isMasked()); err != nil { // an older program may have stored it
+		return nil, txn.Errorf(errcode.Internal, "the result is not a %s: %w", r.Target.Output.Descriptor().FullName(), err)
+	}
+	return out, nil
+}
+
+// renderShared is renderValue for a result that other calls share.
+func (c *Invoker) renderShared(
+	r *RequestCtx, memo *txnsubmit.Memo, resolve access.Resolver, value []byte, authorized bool, version uint64, hashed bool,
+) (rendering, error) {
+	caller := r.Client.Caller
+	key := resultKey{r.Target, r.Conn.Codec, r.isMasked(), r.masksSensitive()}
 	shared, err := txnsubmit.Memoize(memo, key, func() (*sharedResult, error) {
-		out := r.Target.Output.New().Interface()
-		if err := codec.UnmarshalTransient(value, out, key.masked); err != nil { // an older program may have stored it
-			return nil, txn.Errorf(errcode.Internal, "the result is not a %s: %w", r.Target.Output.Descriptor().FullName(), err)
-		}
-		return &sharedResult{message: out}, nil
+		out, err := r.decodeValue(value)
+		return &sharedResult{message: out}, err
 	})
 	if err != nil {
 		return rendering{}, err
@@ -178,8 +203,8 @@ func (c *Invoker) renderValue(
 			return c.encode(key.codec, m, version, hashed)
 		})
 	}
-	response := access.Response{Message: shared.message, Authorized: authorized, Owned: memo == nil}
-	if memo == nil || !key.masked || response.Authorized {
+	response := access.Response{Message: shared.message, Authorized: authorized}
+	if !key.masked || response.Authorized {
 		out, err := c.visibility.mask(r, resolve, response)
 		if err != nil {
 			return rendering{}, err

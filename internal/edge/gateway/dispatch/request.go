@@ -41,8 +41,8 @@ type ConnCtx struct {
 	Header metadata.MD
 	// webHeader, if not nil, replaces Header for the one call of an HTTP request. Few such calls need it as metadata.
 	webHeader   http.Header
-	peer        *peer.Peer // the client, behind any trusted proxies; nil if it is unknown
-	From        string     // the address of peer, or ""
+	peer        *peer.Peer // the client, behind any trusted proxies; nil if it is unknown, or only From has it
+	From        string     // the address of the client, or ""
 	certificate *x509.Certificate
 	// Client makes the calls that have no credentials of their own. If it is nil, they are authenticated with those
 	// in header.
@@ -113,11 +113,18 @@ func HTTPConn(ctx context.Context, protocol string, codec frame.Codec, r *http.R
 
 // webConn returns a connection that has the client of r, but not its headers.
 func webConn(ctx context.Context, codec frame.Codec, r *http.Request, client *Client) *ConnCtx {
-	conn := &ConnCtx{Ctx: ctx, Codec: codec, From: r.RemoteAddr, Client: client, Web: true}
-	if addr, err := netip.ParseAddrPort(r.RemoteAddr); err == nil {
-		conn.peer = &peer.Peer{Addr: net.TCPAddrFromAddrPort(addr)}
+	return &ConnCtx{Ctx: ctx, Codec: codec, From: r.RemoteAddr, Client: client, Web: true}
+}
+
+// withPeer adds the address of the client to ctx, if it is known.
+func (c *ConnCtx) withPeer(ctx context.Context) context.Context {
+	if c.peer != nil {
+		return peer.NewContext(ctx, c.peer)
 	}
-	return conn
+	if addr, err := netip.ParseAddrPort(c.From); err == nil && c.Web {
+		return peer.NewContext(ctx, &peer.Peer{Addr: net.TCPAddrFromAddrPort(addr)})
+	}
+	return ctx
 }
 
 // EnclosedConn returns the connection for a call within a request that is already authenticated and admitted.
@@ -150,10 +157,13 @@ func (c *ConnCtx) values() context.Context {
 }
 
 // webNames has the spelling in an http.Header of the names that every call looks up, which would otherwise allocate.
-var webNames = map[string]string{
-	IdempotencyKey: "Idempotency-Key", IfMatchKey: "If-Match", IfNoneMatchKey: "If-None-Match", PreferKey: "Prefer",
-	ExplainKey: "Rkcy-Explain", RevealKey: "Rkcy-Reveal", txnctx.HeaderTraceparent: "Traceparent",
-}
+var webNames = func() map[string]string {
+	names := map[string]string{}
+	for _, name := range append(optionNames[:], IdempotencyKey, AuthorizationKey, APIKeyKey, ForwardedFor) {
+		names[name] = http.CanonicalHeaderKey(name)
+	}
+	return names
+}()
 
 // header returns the values of a header, whose name is in lower case.
 func (c *ConnCtx) header(name string) []string {

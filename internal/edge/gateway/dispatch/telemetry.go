@@ -136,7 +136,7 @@ func isServerFault(c codes.Code) bool {
 
 // TraceparentOf returns the traceparent of a request, if it is valid.
 func TraceparentOf(h http.Header) string {
-	text := h.Get("Traceparent")
+	text := HeaderValue(h, "Traceparent")
 	if text == "" {
 		return ""
 	}

@@ -90,8 +90,8 @@ func (s *connectServer) recognize(next http.Handler) http.Handler {
 
 // declaresConnect reports whether r has a header or parameter that only these protocols use.
 func declaresConnect(r *http.Request) bool {
-	contentType := r.Header.Get("Content-Type")
-	return r.Header.Get(connectVersionHeader) != "" || strings.HasPrefix(contentType, "application/grpc") ||
+	contentType := dispatch.HeaderValue(r.Header, "Content-Type")
+	return dispatch.HeaderValue(r.Header, connectVersionHeader) != "" || strings.HasPrefix(contentType, "application/grpc") ||
 		strings.HasPrefix(contentType, "application/connect+") || strings.Contains(r.URL.RawQuery, "connect=v1")
 }
 

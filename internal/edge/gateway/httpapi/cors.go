@@ -41,7 +41,7 @@ type Origins struct {
 func (o *Origins) crossOrigin(api http.Handler) http.Handler {
 	next := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		safe := r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions
-		if from := r.Header.Get("Origin"); !safe && !o.allowed(from, r.Host) {
+		if from := dispatch.HeaderValue(r.Header, "Origin"); !safe && !o.allowed(from, r.Host) {
 			fail(w, rpcstatus.New(codes.PermissionDenied, errreason.Origin, nil, "pages from %q may not call this edge", from))
 			return
 		}

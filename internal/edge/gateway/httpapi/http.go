@@ -128,7 +128,7 @@ func (g *Handler) bounded(w http.ResponseWriter, r *http.Request, next func(rece
 	g.boundedRaw(w, r, 0, func(in received) {
 		st := checkURL(r.URL)
 		_, isConnect := w.(*connectCall) // connect-go negotiates compression
-		if e := r.Header.Get("Content-Encoding"); e != "" && e != "identity" && !isConnect {
+		if e := dispatch.HeaderValue(r.Header, "Content-Encoding"); e != "" && e != "identity" && !isConnect {
 			st = rpcstatus.New(codes.InvalidArgument, "", nil, "Content-Encoding %q is not supported; send the body uncompressed", e)
 		}
 		if st != nil {
@@ -167,8 +167,9 @@ func (g *Handler) boundedRaw(w http.ResponseWriter, r *http.Request, maxStreamed
 	// The deadlines limit how long a slow client can keep its reservation. A long timeout extends only the
 	// time for the response, not the time to send the request.
 	control := http.NewResponseController(w)
-	_ = control.SetReadDeadline(time.Now().Add(min(timeout, g.Config.DefaultTimeout)))
-	_ = control.SetWriteDeadline(time.Now().Add(timeout + dispatch.WriteGrace)) // applies until the next request
+	now := time.Now()
+	_ = control.SetReadDeadline(now.Add(min(timeout, g.Config.DefaultTimeout)))
+	_ = control.SetWriteDeadline(now.Add(timeout + dispatch.WriteGrace)) // applies until the next request
 	body, rest, st := g.readBody(w, r, client, maxStreamed)
 	g.Admission.Budget(who).Charge(budget.Bytes(len(r.RequestURI))) // Calls.Finish charges for the body
 	if st != nil {
@@ -263,7 +264,7 @@ var timeoutUnits = map[byte]time.Duration{
 // timeoutIn returns the timeout in the Connect-Timeout-Ms or Grpc-Timeout header, or the given default if both
 // are absent.
 func timeoutIn(h http.Header, missing time.Duration) (time.Duration, *status.Status) {
-	if text := h.Get(connectTimeoutHeader); text != "" {
+	if text := dispatch.HeaderValue(h, connectTimeoutHeader); text != "" {
 		ms, err := strconv.ParseInt(text, 10, 64)
 		if err != nil || ms <= 0 || ms > quantity.CeilMs(dispatch.MaxTimeout) {
 			return 0, rpcstatus.New(codes.InvalidArgument, "", nil,
@@ -271,7 +272,7 @@ func timeoutIn(h http.Header, missing time.Duration) (time.Duration, *status.Sta
 		}
 		return time.Duration(ms) * time.Millisecond, nil
 	}
-	text := h.Get("Grpc-Timeout")
+	text := dispatch.HeaderValue(h, "Grpc-Timeout")
 	if text == "" {
 		return missing, nil
 	}

@@ -130,7 +130,7 @@ func (g *Handler) limitCaching(h http.Header, r *http.Request) {
 		private = true
 		h.Set("Cache-Control", "no-store")
 	}
-	policy := strings.Join(h.Values("Cache-Control"), ",") // a route can have several
+	policy := strings.Join(h["Cache-Control"], ",") // a route can have several
 	cacheable := policy != ""
 	for name := range h {
 		if !httprule.ControlsSharedCache(name) {
@@ -148,8 +148,8 @@ func (g *Handler) limitCaching(h http.Header, r *http.Request) {
 		h.Add("Vary", "Cookie")
 	}
 	if policy == "" {
-		if h.Get("Etag") != "" {
-			h.Set("Cache-Control", dispatch.CachePolicy)
+		if dispatch.HeaderValue(h, "Etag") != "" {
+			dispatch.SetHeaderValue(h, "Cache-Control", dispatch.CachePolicy)
 		}
 		return
 	}

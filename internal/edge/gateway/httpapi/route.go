@@ -229,8 +229,8 @@ func (g *Handler) serveMethod(
 }
 
 func writeBody(w http.ResponseWriter, code int, contentType string, body []byte) {
-	w.Header().Set("Content-Type", contentType)
-	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
+	dispatch.SetHeaderValue(w.Header(), "Content-Type", contentType)
+	dispatch.SetHeaderValue(w.Header(), "Content-Length", strconv.Itoa(len(body)))
 	w.WriteHeader(code)
 	_, _ = w.Write(body)
 }

@@ -71,7 +71,7 @@ func ResponseOf(r *dispatch.RequestCtx, isWeb bool) frame.Response {
 // respond passes the results of a finished call to its shared connection.
 func respond(r *dispatch.RequestCtx) {
 	call, _ := r.Tag.(*mux.Call)
-	r.Tag = nil // it refers to the frame; see finish
+	r.Tag = nil // r may outlive its connection
 	call.Respond(new(ResponseOf(r, r.Conn.Web)))
 	r.Unsent.Release() // the outbox counts its copy
 }
