@@ -257,7 +257,7 @@ func TestSimulationRepartitionFinds(t *testing.T) {
 		"state", "changes", "process", "names", "keys", "key bounds", "redriven", "edges", "locks in the report",
 	} {
 		found := false
-		for seed := uint64(1); seed <= 100 && !found; seed++ {
+		for seed := uint64(1); seed <= 300 && !found; seed++ { // the rarest fault shows in 3% of the seeds
 			_, err := runMoving(t, seed, forget)
 			found = err != nil
 		}
