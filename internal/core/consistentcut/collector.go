@@ -89,8 +89,6 @@ type feed struct {
 	blocks []*rkcyv1.Change
 	// placed holds the other changes during Finish. The index is the distance of a change from limit, so they need no sort.
 	placed []*rkcyv1.Change
-	// filled counts the elements of placed that are not nil.
-	filled int
 	// applied is the applied offset of the last cut.
 	applied storageapi.AppliedOffset
 	// reported is the limit of the cut that the database had when the Collector was created.
@@ -102,20 +100,15 @@ func (f *feed) put(number uint64, change *rkcyv1.Change) {
 	i := int(f.limit - number)
 	f.placed = append(f.placed, make([]*rkcyv1.Change, max(i+1-len(f.placed), 0))...)
 	f.placed[i] = change
-	f.filled++
 }
 
 // takeChanges returns the changes of the current cut in the order of the log, followed by its idempotency records.
 func (f *feed) takeChanges() []*rkcyv1.Change {
-	changes := make([]*rkcyv1.Change, 0, f.filled+len(f.blocks))
-	for _, c := range slices.Backward(f.placed) {
-		if c != nil {
-			changes = append(changes, c)
-		}
-	}
-	changes = append(changes, f.blocks...)
-	clear(f.placed)
-	f.placed, f.filled, f.blocks = f.placed[:0], 0, nil
+	placed := slices.DeleteFunc(f.placed, func(c *rkcyv1.Change) bool { return c == nil })
+	slices.Reverse(placed)
+	changes := slices.Concat(placed, f.blocks)
+	clear(placed)
+	f.placed, f.blocks = placed[:0], nil
 	if cap(f.placed) > maxReused {
 		f.placed = nil
 	}
