@@ -1,6 +1,7 @@
 package logrecord
 
 import (
+	"encoding/binary"
 	"slices"
 	"time"
 
@@ -105,7 +106,7 @@ func murmur2(data []byte) uint32 {
 	h := uint32(seed) ^ uint32(n) // the reference implementation of murmur2 truncates too
 	i := 0
 	for ; n-i >= 4; i += 4 {
-		k := uint32(data[i]) | uint32(data[i+1])<<8 | uint32(data[i+2])<<16 | uint32(data[i+3])<<24
+		k := binary.LittleEndian.Uint32(data[i:])
 		k *= m
 		k ^= k >> 24
 		k *= m
