@@ -22,8 +22,8 @@ const (
 	maxPlainFields = 64
 )
 
-// UnmarshalPlain is a shortcut through protojson.Unmarshal and jsonfield.CheckNumbers, in a fifth of their time. It reports
-// whether it has decoded m. It gives up on invalid input, and on anything unusual, such as a map, one of protobuf's own
+// UnmarshalPlain is a shortcut through protojson.Unmarshal and jsonfield.CheckNumbers that needs no reflection. It
+// reports whether it has decoded m. It gives up on invalid input, and on anything unusual, such as a map, one of protobuf's own
 // types, or an integer with an exponent. The caller must then use those functions, which also word the error.
 func UnmarshalPlain(data []byte, m proto.Message) bool {
 	d := decoder{in: jsonread.Open(data), out: make([]byte, 0, len(data))}
