@@ -49,7 +49,7 @@ import (
 const (
 	maxAllocations = 22
 	maxHeapBytes   = 7000
-	maxKafkaBytes  = 480
+	maxKafkaBytes  = 450
 )
 
 // The limits for one trade through an interceptor, which needs a goroutine, a context and decoded messages.

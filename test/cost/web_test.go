@@ -23,9 +23,9 @@ import (
 // The allocations that a trade in JSON may add to those of the Go client. A bare net/http handler that reads and writes the
 // same JSON with protojson has 110. The limits leave room for smaller batches, which depend on the timing.
 const (
-	maxSocketExtra  = 80
-	maxHTTPExtra    = 135
-	maxConnectExtra = 160
+	maxSocketExtra  = 55
+	maxHTTPExtra    = 105
+	maxConnectExtra = 130
 )
 
 const (
