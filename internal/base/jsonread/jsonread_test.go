@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"reflect"
+	"runtime/debug"
 	"strings"
 	"testing"
 	"unicode/utf8"
@@ -61,7 +62,8 @@ func FuzzReaderAgreesWithPackageJSON(f *testing.F) {
 		d.UseNumber()
 		wantValid := json.Valid(data) && utf8.Valid(data) && d.Decode(&want) == nil
 		maySplitSurrogates := bytes.Contains(bytes.ToLower(data), []byte(`\ud`))
-		if valid && (!wantValid || !reflect.DeepEqual(got, want)) || !valid && wantValid && !maySplitSurrogates {
+		differs := valid != wantValid || valid && !reflect.DeepEqual(got, want)
+		if valid && !wantValid || differs && !maySplitSurrogates {
 			t.Errorf("got %v (%t), want %v (%t)", got, valid, want, wantValid)
 		}
 	})
@@ -69,15 +71,45 @@ func FuzzReaderAgreesWithPackageJSON(f *testing.F) {
 
 func TestCloseReportsUnreadOrInvalidData(t *testing.T) {
 	for text, read := range map[string]func(*jsonread.Reader){
-		`1`:        func(*jsonread.Reader) {},
-		`[`:        func(r *jsonread.Reader) { r.Enter('[') },
-		`1 2`:      func(r *jsonread.Reader) { _, _ = r.Value(), r.Value() },
-		`"\ud800"`: func(r *jsonread.Reader) { r.Value() },
+		`1`:            func(*jsonread.Reader) {},
+		`[`:            func(r *jsonread.Reader) { r.Enter('[') },
+		`1 2`:          func(r *jsonread.Reader) { _, _ = r.Value(), r.Value() },
+		`{"\ud800":1}`: func(r *jsonread.Reader) { walk(r) },
 	} {
 		r := jsonread.Open([]byte(text))
 		read(r)
 		if r.Close() {
 			t.Errorf("%s is valid", text)
 		}
+	}
+}
+
+func TestValueReturnsExactlyItsText(t *testing.T) {
+	for _, padding := range []int{0, 10_000} { // the values of long data are read in another way
+		r := jsonread.Open([]byte(` { "a" : [ {"}" : 1} ] , "b" : "\ud83d\ude00" , "c" : "\ud83d" }` + strings.Repeat(" ", padding)))
+		var values, texts []string
+		for r.Enter('{'); r.More(); {
+			r.Name()
+			value := r.Value()
+			values = append(values, string(value))
+			if text, ok := jsonread.Text(value); ok {
+				texts = append(texts, string(text))
+			}
+		}
+		want := []string{`[ {"}" : 1} ]`, `"\ud83d\ude00"`, `"\ud83d"`}
+		if valid := r.Close(); !valid || !reflect.DeepEqual(values, want) || !reflect.DeepEqual(texts, []string{"😀"}) {
+			t.Errorf("got the values %q and the texts %q; valid is %t", values, texts, valid)
+		}
+	}
+}
+
+// A client chooses the depth, and the goroutine that reads its connection keeps its stack.
+func TestDeepValueNeedsNoStack(t *testing.T) {
+	const depth = 9000
+	data := []byte(strings.Repeat(`{"":[`, depth/2) + strings.Repeat("]}", depth/2))
+	defer debug.SetMaxStack(debug.SetMaxStack(128 << 10)) // exceeding it is fatal
+	r := jsonread.Open(data)
+	if value := r.Value(); !r.Close() || len(value) != len(data) {
+		t.Errorf("got %d of %d bytes", len(value), len(data))
 	}
 }

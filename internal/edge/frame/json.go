@@ -149,6 +149,9 @@ func readHeader(in *jsonread.Reader) (header []Field, err error) {
 
 // EnvelopeFromJSON decodes a single envelope.
 func EnvelopeFromJSON(data []byte) (*edgev1.Envelope, error) {
+	if err := checkJSON(data); err != nil {
+		return nil, err
+	}
 	r, err := new(Decoder).requestFromJSON(data)
 	if err != nil {
 		return nil, err

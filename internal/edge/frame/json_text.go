@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/jsonread"
 )
 
-// checkJSON explains what a jsonread.Reader refuses.
+// checkJSON explains why data is not valid JSON, or has a string that is not text.
 func checkJSON(data []byte) error {
 	if !utf8.Valid(data) {
 		return errors.New("not valid UTF-8")
@@ -37,7 +37,7 @@ func CheckEscapes(data []byte) error {
 		n, _ := strconv.ParseUint(string(data[at+2:at+6]), 16, 16)
 		return rune(n) // the value fits in 16 bits
 	}
-	for at := 0; ; {
+	for at := 0; at < len(data); {
 		next := bytes.IndexByte(data[at:], '\\')
 		if next < 0 {
 			return nil
@@ -52,6 +52,7 @@ func CheckEscapes(data []byte) error {
 			return fmt.Errorf("%s is an unpaired surrogate, not a valid character (at byte %d)", data[at:at+6], at+1)
 		}
 	}
+	return nil
 }
 
 // readJSON calls read, which must consume one value of data. Invalid JSON takes precedence over the error of read.
@@ -78,9 +79,9 @@ func enter(in *jsonread.Reader, bracket byte) error {
 
 // stringOf is like text for a JSON value.
 func stringOf(value []byte, likely string) (string, error) {
-	switch text, isString := jsonread.Text(value); {
-	case !isString:
-		return "", errors.New("not a string")
+	switch text, ok := jsonread.Text(value); {
+	case !ok:
+		return "", cmp.Or(CheckEscapes(value), errors.New("not a string"))
 	case string(text) == likely:
 		return likely, nil
 	default:
