@@ -6,11 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 	"unicode/utf8"
+	"unsafe"
+	"weak"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
@@ -173,7 +176,7 @@ func TestJSONFrameRejectsProtobufBody(t *testing.T) {
 // Unpaired surrogates are reported at the right position, with no false positives.
 func TestCheckEscapes(t *testing.T) {
 	for text, want := range map[string]string{
-		`"\ud83d\ude00"`: "", `"\\ud800"`: "", `"\\\\\u00e9\n"`: "", `"a"`: "",
+		`"\ud83d\ude00"`: "", `"\\ud800"`: "", `"\\\\\u00e9\n"`: "", `"a"`: "", `"\`: "",
 		`"\ud800"`: `\ud800 is an unpaired surrogate, not a valid character (at byte 2)`, `"\\\uDFFFx"`: "(at byte 4)",
 		`"\ud800\u0041"`: "(at byte 2)", `"\ud83d\ude00\ud83d"`: "(at byte 14)", `"\ud800\ud83d\ude00"`: "(at byte 2)",
 		`"\ud800\\ude00"`: "(at byte 2)",
@@ -192,7 +195,7 @@ func FuzzClientFrame(f *testing.F) {
 		`{"requests":[{"requestId":"1","request_id":"2"}]}`, `{"requests":[{"body":[]},{},null]}`, `{"cancels":["x"]}`,
 		`{"requests":[{"timeout":"1s","headers":{"a":"b"}}]} x`, "{\"cancels\":[\"\xff\"]}",
 		`{"requests":[{"body":` + strings.Repeat("[", 11000),
-		"\x0a\x02\x0a\x00", "\x0a\x03\x12\x01\xff", "\x0a\xff", "\x0b\x0b",
+		"\x0a\x02\x0a\x00", "\x0a\x03\x12\x01\xff", "\x0a\xff", "\x0b\x0b", "\x100", "\x080",
 		string(frame.AppendRequest(nil, &frame.Request{ID: "1", Timeout: 1, Header: []frame.Field{{Name: "A", Value: "b"}}})),
 	} {
 		f.Add([]byte(s), true)
@@ -228,4 +231,48 @@ func FuzzClientFrame(f *testing.F) {
 			}
 		}
 	})
+}
+
+// JSON.stringify writes an unpaired surrogate for text that was cut within an emoji.
+func TestUnpairedSurrogateFailsOnlyItsRequest(t *testing.T) {
+	d := &frame.Decoder{Codec: frame.JSON}
+	envelopes, _, err := d.Split(nil, []byte(`{"requests":[{"idempotency_key":"\ud83d","request_id":"1"},`+
+		`{"body":{"id":"\ud83d"},"request_id":"2"}]}`))
+	if err != nil || len(envelopes) != 2 {
+		t.Fatalf("%d envelopes, error %v", len(envelopes), err)
+	}
+	if r, err := d.Request(envelopes[0]); r.ID != "1" || !strings.Contains(fmt.Sprint(err), "idempotency_key: \\ud83d is an unpaired") {
+		t.Errorf("got %v, error %v", r, err)
+	}
+	if r, err := d.Request(envelopes[1]); r.ID != "2" || string(r.Body) != `{"id":"\ud83d"}` || err != nil { // its method refuses the body
+		t.Errorf("got %v, error %v", r, err)
+	}
+}
+
+func TestEnvelopeMayContainNUL(t *testing.T) {
+	for _, codec := range []frame.Codec{frame.Proto, frame.JSON} {
+		data, _ := codec.Marshal(&edgev1.ClientFrame{Requests: []*edgev1.Envelope{{RequestId: "a\x00", IdempotencyKey: "k\x00"}}})
+		if got, _, err := decode(&frame.Decoder{Codec: codec}, data); err != nil || got[0].ID != "a\x00" || got[0].Key != "k\x00" {
+			t.Errorf("%v: got %v, error %v", codec, got, err)
+		}
+	}
+}
+
+func TestDecoderKeepsOnlyTheLastHeaders(t *testing.T) {
+	d := &frame.Decoder{}
+	decodeHeaders := func(header ...frame.Field) []frame.Field {
+		requests, _, err := decode(d, frame.AppendRequest(nil, &frame.Request{ID: "1", Timeout: time.Second, Header: header}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return requests[0].Header
+	}
+	first := frame.Field{Name: "a", Value: "b"}
+	large := weak.Make(unsafe.StringData(decodeHeaders(first, frame.Field{Name: "c", Value: strings.Repeat("x", 1<<20)})[1].Value))
+	decodeHeaders(first)
+	runtime.GC()
+	if large.Value() != nil {
+		t.Error("the decoder keeps the header of an earlier request")
+	}
+	runtime.KeepAlive(d)
 }

@@ -126,6 +126,9 @@ func (d *Decoder) Split(requests [][]byte, data []byte) (_ [][]byte, cancels []s
 func splitProto(requests [][]byte, data []byte) (_ [][]byte, cancels []string, err error) {
 	f := codec.Reader{Rest: data}
 	for len(requests)+len(cancels) <= MaxItems && f.Next() {
+		if f.Data == nil { // to protobuf, a field of another wire type is an unknown one
+			continue
+		}
 		switch f.Field {
 		case frameRequests:
 			requests = append(requests, f.Data)
@@ -171,6 +174,7 @@ func (d *Decoder) Request(data []byte) (r Request, err error) {
 		d.header = make([]Field, len(header))
 		copy(d.header, header)
 	}
+	clear(header) // or the connection would keep the values
 	d.method, r.Header = r.Method, d.header
 	return r, err
 }
@@ -194,7 +198,7 @@ func text(data []byte, likely string) (string, error) {
 	switch {
 	case string(data) == likely:
 		return likely, nil
-	case !wire.IsText(wire.View(data)):
+	case !wire.IsASCII(wire.View(data)) && !utf8.Valid(data):
 		return "", errText
 	}
 	return string(data), nil
