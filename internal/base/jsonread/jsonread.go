@@ -71,8 +71,10 @@ func (r *Reader) More() bool {
 		return false
 	case jsontext.KindInvalid:
 		r.invalid = true
+		return false
+	default:
+		return !r.invalid
 	}
-	return !r.invalid
 }
 
 // Value returns the next value without surrounding space, or nil if it is invalid.
