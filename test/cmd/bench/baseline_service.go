@@ -178,7 +178,11 @@ func runService(ctx context.Context, cfg nodeConfig) (err error) {
 	go func() { done <- server.Serve(l) }()
 	err = serveChild(os.Stdin, os.Stdout, nodeReady{GRPC: l.Addr().String(), HTTP: web.Listener.Addr().String()}, nil)
 	server.Stop()
-	return errors.Join(err, <-done)
+	// A service that is stopped at once, to be moved, may not have begun to serve.
+	if failure := <-done; !errors.Is(failure, grpc.ErrServerStopped) {
+		return errors.Join(err, failure)
+	}
+	return err
 }
 
 // pgxService implements the benchmarked methods directly on PostgreSQL.
