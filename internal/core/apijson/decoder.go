@@ -109,8 +109,8 @@ func (d *decoder) value(f *member, depth int) bool {
 }
 
 func (d *decoder) float(f *member, text string) bool {
-	x, err := strconv.ParseFloat(text, f.bits)
-	if f.bits == 32 {
+	x, err := strconv.ParseFloat(text, bitsOf(f.kind))
+	if f.kind == protoreflect.FloatKind {
 		d.number(f, uint64(math.Float32bits(float32(x))))
 	} else {
 		d.number(f, math.Float64bits(x))
@@ -128,15 +128,15 @@ func (d *decoder) integer(f *member, text string) bool {
 	}
 	switch f.kind {
 	case protoreflect.Uint32Kind, protoreflect.Uint64Kind, protoreflect.Fixed32Kind, protoreflect.Fixed64Kind:
-		n, err := strconv.ParseUint(text, 10, f.bits)
+		n, err := strconv.ParseUint(text, 10, bitsOf(f.kind))
 		d.number(f, n)
 		return err == nil
 	case protoreflect.Sint32Kind, protoreflect.Sint64Kind:
-		n, err := strconv.ParseInt(text, 10, f.bits)
+		n, err := strconv.ParseInt(text, 10, bitsOf(f.kind))
 		d.number(f, protowire.EncodeZigZag(n))
 		return err == nil
 	default:
-		n, err := strconv.ParseInt(text, 10, f.bits)
+		n, err := strconv.ParseInt(text, 10, bitsOf(f.kind))
 		d.number(f, uint64(n))
 		return err == nil
 	}

@@ -33,9 +33,8 @@ type member struct {
 	// key is the JSON name in quotes, followed by a colon.
 	key                        string
 	isList, isMap, hasPresence bool
-	// kind, bits, enum and isNumber describe the field's values, also if it is a map.
+	// kind, enum and isNumber describe the field's values, also if it is a map.
 	kind     protoreflect.Kind
-	bits     int
 	enum     protoreflect.EnumDescriptor
 	isNumber bool
 	// inner returns the layout of those values if they are messages. It is lazy, because a type can contain itself.
@@ -51,7 +50,7 @@ func newMember(fd protoreflect.FieldDescriptor, name string) member {
 	return member{
 		field: fd, name: fd.FullName(), number: fd.Number(), bit: bitOf(fd), key: string(key) + ":",
 		isList: fd.IsList(), isMap: fd.IsMap(), hasPresence: fd.HasPresence(),
-		kind: values.Kind(), bits: bitsOf(values.Kind()), enum: values.Enum(), isNumber: codec.IsJSNumber(values),
+		kind: values.Kind(), enum: values.Enum(), isNumber: codec.IsJSNumber(values),
 		inner: sync.OnceValue(func() *layout { return layoutOf(values.Message()) }),
 	}
 }

@@ -79,14 +79,11 @@ func enter(in *jsonread.Reader, bracket byte) error {
 
 // stringOf is like text for a JSON value.
 func stringOf(value []byte, likely string) (string, error) {
-	switch text, ok := jsonread.Text(value); {
-	case !ok:
+	unquoted, ok := jsonread.Text(value)
+	if !ok {
 		return "", cmp.Or(CheckEscapes(value), errors.New("not a string"))
-	case string(text) == likely:
-		return likely, nil
-	default:
-		return string(text), nil
 	}
+	return text(unquoted, likely)
 }
 
 func appendString(b []byte, s string) []byte {

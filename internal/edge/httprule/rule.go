@@ -93,8 +93,8 @@ func IgnoresUnknown(method protoreflect.Descriptor) bool {
 
 // Variables returns the names of the request fields that appear in the path.
 func (r *Rule) Variables() (out []string) {
-	for _, rest, found := strings.Cut(r.Path, "{"); found; _, rest, found = strings.Cut(rest, "{") {
-		variable, _, _ := strings.Cut(rest, "}")
+	for _, part := range strings.Split(r.Path, "{")[1:] {
+		variable, _, _ := strings.Cut(part, "}")
 		name, _, _ := strings.Cut(variable, "=")
 		out = append(out, strings.TrimSpace(name))
 	}

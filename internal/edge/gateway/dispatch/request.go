@@ -121,7 +121,10 @@ func (c *ConnCtx) withPeer(ctx context.Context) context.Context {
 	if c.peer != nil {
 		return peer.NewContext(ctx, c.peer)
 	}
-	if addr, err := netip.ParseAddrPort(c.From); err == nil && c.Web {
+	if !c.Web {
+		return ctx
+	}
+	if addr, err := netip.ParseAddrPort(c.From); err == nil {
 		return peer.NewContext(ctx, &peer.Peer{Addr: net.TCPAddrFromAddrPort(addr)})
 	}
 	return ctx
