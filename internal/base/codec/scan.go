@@ -202,6 +202,9 @@ func (r *Report) packed(element *field, b []byte) {
 // IsPlainText reports whether s is ASCII without NUL, as most strings are. It is much faster than a check for UTF-8.
 func IsPlainText(s string) bool { return wire.IsASCII(s) }
 
+// IsUTF8 is like utf8.ValidString, but faster for short strings of plain text.
+func IsUTF8(s string) bool { return wire.IsASCII(s) || utf8.ValidString(s) }
+
 // text checks a string that is not plain.
 func (r *Report) text(f *field, s []byte) {
 	if !utf8.Valid(s) {

@@ -9,13 +9,11 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/google/uuid"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
-	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/wire"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -64,7 +62,7 @@ func CheckKey(c Caller, key string) error {
 		return errors.New("the idempotency key is empty")
 	case len(key) > txnlimit.MaxIdempotencyKeyBytes:
 		return fmt.Errorf("the idempotency key has %d bytes; at most %d are allowed", len(key), txnlimit.MaxIdempotencyKeyBytes)
-	case !wire.IsASCII(key) && !utf8.ValidString(key):
+	case !codec.IsUTF8(key):
 		return errors.New("the idempotency key is not valid UTF-8")
 	case !MayUseKey(c, key):
 		return fmt.Errorf(

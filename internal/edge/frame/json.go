@@ -149,7 +149,7 @@ func readHeader(in *jsonread.Reader) (header []Field, err error) {
 
 // EnvelopeFromJSON decodes a single envelope.
 func EnvelopeFromJSON(data []byte) (*edgev1.Envelope, error) {
-	if err := checkJSON(data); err != nil {
+	if err := CheckJSON(data); err != nil {
 		return nil, err
 	}
 	r, err := new(Decoder).requestFromJSON(data)
@@ -216,7 +216,7 @@ func toJSON(m proto.Message) ([]byte, error) {
 }
 
 func serverFromJSON(data []byte, out *edgev1.ServerFrame) error {
-	if err := checkJSON(data); err != nil {
+	if err := CheckJSON(data); err != nil {
 		return err
 	}
 	return protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(replaceBodies(data, func(body []byte) []byte {

@@ -15,15 +15,31 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/jsonread"
 )
 
-// checkJSON explains why data is not valid JSON, or has a string that is not text.
-func checkJSON(data []byte) error {
+// CheckJSON explains why data is not valid JSON, or has a string that is not text. The error gives the position.
+func CheckJSON(data []byte) error {
 	if !utf8.Valid(data) {
-		return errors.New("not valid UTF-8")
+		return fmt.Errorf("not valid UTF-8 (at byte %d)", invalidAt(data))
 	}
 	if !json.Valid(data) {
-		return fmt.Errorf("not valid JSON: %w", json.Unmarshal(data, new(any)))
+		syntax, _ := errors.AsType[*json.SyntaxError](json.Unmarshal(data, new(json.RawMessage))) // it begins with the same check
+		return fmt.Errorf("not valid JSON: %w (at byte %d)", syntax, syntax.Offset)
 	}
-	return CheckEscapes(data)
+	if err := CheckEscapes(data); err != nil {
+		return fmt.Errorf("not valid text: %w", err)
+	}
+	return nil
+}
+
+func invalidAt(data []byte) int {
+	at := 0
+	for at < len(data) {
+		r, size := utf8.DecodeRune(data[at:])
+		if r == utf8.RuneError && size == 1 {
+			break
+		}
+		at += size
+	}
+	return at
 }
 
 // CheckEscapes returns an error with the position of the first unpaired surrogate escape, such as a
@@ -60,7 +76,7 @@ func readJSON(data []byte, read func(*jsonread.Reader) error) error {
 	in := jsonread.Open(data)
 	err := read(in)
 	if !in.Close() {
-		return cmp.Or(checkJSON(data), errors.New("not valid JSON"))
+		return cmp.Or(CheckJSON(data), errors.New("not valid JSON"))
 	}
 	return err
 }

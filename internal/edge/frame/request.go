@@ -56,6 +56,16 @@ func IsRequestHeader(name string) bool {
 // IsCredential reports whether the named header identifies the caller.
 func IsCredential(name string) bool { return name == "authorization" || name == "x-api-key" }
 
+// Printable reports whether value is printable ASCII, which both gRPC and HTTP accept in a header.
+func Printable(value string) bool {
+	for i := range len(value) {
+		if value[i] < ' ' || value[i] > '~' {
+			return false
+		}
+	}
+	return true
+}
+
 // Request is an edgev1.Envelope.
 type Request struct {
 	ID       string
@@ -198,7 +208,7 @@ func text(data []byte, likely string) (string, error) {
 	switch {
 	case string(data) == likely:
 		return likely, nil
-	case !wire.IsASCII(wire.View(data)) && !utf8.Valid(data):
+	case !codec.IsUTF8(wire.View(data)):
 		return "", errText
 	}
 	return string(data), nil

@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"errors"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -161,9 +160,4 @@ func (c *Client) attemptPlain(ctx context.Context, conn *grpc.ClientConn, r *req
 		c.session.addHeader(header.Get(txnIDKey)...)
 	}
 	return to.Addr != nil, err // gRPC sets the peer only if it has opened a stream
-}
-
-// printable reports whether gRPC accepts text as the value of a header.
-func printable(text string) bool {
-	return !strings.ContainsFunc(text, func(r rune) bool { return r < ' ' || r > '~' })
 }

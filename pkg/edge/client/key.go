@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -92,7 +93,7 @@ const maxTagBytes = 128
 // value from its request.
 func WithPartitionKey(ctx context.Context, value string) context.Context {
 	tag := "{" + value + "}"
-	if len(value) > maxTagBytes || !printable(value) || strings.Contains(value, "}") {
+	if len(value) > maxTagBytes || !frame.Printable(value) || strings.Contains(value, "}") {
 		tag = ""
 	}
 	return context.WithValue(ctx, tagKey{}, tag)

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -166,7 +167,7 @@ func (c *Client) setKey(ctx context.Context, r *request) (err error) {
 		r.key, err = c.newKey(c.withPartitionKeyOf(ctx, r), r.began)
 	default:
 		r.key, keys = keys[0], keys[1:]
-		r.plain = !printable(r.key)
+		r.plain = !frame.Printable(r.key)
 	}
 	if len(keys) > 0 {
 		r.metadata[idempotencyKey] = keys // the edge rejects a request that has several

@@ -70,7 +70,7 @@ func CheckHeader(r *RequestCtx) *status.Status {
 				"the header %q is not allowed in an envelope; use the field idempotency_key", f.Name)
 		case !frame.IsCredential(f.Name) && !frame.IsRequestHeader(f.Name): // a proxy cannot remove it from a frame
 			return rpcstatus.New(codes.InvalidArgument, "", nil, "the header %q cannot be set by an envelope", f.Name)
-		case !Printable(f.Value):
+		case !frame.Printable(f.Value):
 			return NotPrintable(f.Name)
 		}
 	}

@@ -76,15 +76,6 @@ func DecodeBody(format frame.Codec, m *Method, body []byte, v any) error {
 	return nil
 }
 
-func Printable(value string) bool {
-	for i := range len(value) {
-		if value[i] < ' ' || value[i] > '~' {
-			return false
-		}
-	}
-	return true
-}
-
 func NotPrintable(name string) *status.Status {
 	return rpcstatus.New(codes.InvalidArgument, "", nil, "the header %q is not printable ASCII", name)
 }

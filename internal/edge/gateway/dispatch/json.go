@@ -8,7 +8,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"unicode/utf8"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -84,18 +83,8 @@ func (m *Method) DecodeJSON(data []byte, in proto.Message) error {
 	if apijson.UnmarshalPlain(data, in) {
 		return nil
 	}
-	if !utf8.Valid(data) {
-		return fmt.Errorf("the body is not valid UTF-8 (at byte %d)", invalidAt(data))
-	}
-	if !json.Valid(data) {
-		err := json.Unmarshal(data, new(json.RawMessage))
-		if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
-			return fmt.Errorf("the body is not valid JSON: %w (at byte %d)", err, syntax.Offset)
-		}
-		return fmt.Errorf("the body is not valid JSON: %w", err)
-	}
-	if err := frame.CheckEscapes(data); err != nil {
-		return err
+	if err := frame.CheckJSON(data); err != nil {
+		return fmt.Errorf("the body is %w", err)
 	}
 	md := in.ProtoReflect().Descriptor()
 	data, err := jsonfield.Unmarshal(data, in, m.ignoresUnknown)
@@ -109,18 +98,6 @@ func (m *Method) DecodeJSON(data []byte, in proto.Message) error {
 		}
 	}
 	return errors.New(rpcstatus.Tidy(err.Error()))
-}
-
-func invalidAt(data []byte) int {
-	at := 0
-	for at < len(data) {
-		r, size := utf8.DecodeRune(data[at:])
-		if r == utf8.RuneError && size == 1 {
-			break
-		}
-		at += size
-	}
-	return at
 }
 
 // unknownField returns an error for the first unknown field in tree, in name order, or nil.

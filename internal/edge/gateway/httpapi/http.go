@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -227,7 +228,7 @@ func checkRequest(r *http.Request) *status.Status {
 func checkOwnHeaders(h http.Header) *status.Status {
 	for _, name := range dispatch.OwnHeaders {
 		for _, v := range h[name] {
-			if !dispatch.Printable(v) {
+			if !frame.Printable(v) {
 				return dispatch.NotPrintable(name)
 			}
 		}

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
@@ -101,7 +102,7 @@ func (g *Handler) setOwnHeaders(to http.Header, r *http.Request, m *dispatch.Met
 			continue
 		}
 		// A write has committed by now, so a bad header must not fail the request.
-		if len(h.Name)+len(value) > room || !dispatch.Printable(value) {
+		if len(h.Name)+len(value) > room || !frame.Printable(value) {
 			g.Warnings.Once("omitting a header; a method's headers must be printable ASCII, and at most 2 KiB in all",
 				"method", m.Name, "header", h.Name)
 			to.Del(h.Name) // SetReturned copies Location
