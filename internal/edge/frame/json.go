@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -42,7 +43,7 @@ func (f fields) each(in *jsonread.Reader, set func(field protowire.Number) error
 	}
 	var seen uint64
 	for in.More() {
-		name := in.Name()
+		name, _ := jsonread.Text(in.Value()) // one with an unpaired surrogate is unknown, and must not spoil the whole frame
 		field := f[string(name)]
 		repeated := seen&(1<<field) != 0
 		seen |= 1 << field
@@ -63,35 +64,37 @@ func (f fields) each(in *jsonread.Reader, set func(field protowire.Number) error
 	return first
 }
 
-func splitJSON(requests [][]byte, data []byte) (_ [][]byte, cancels []string, err error) {
+func (d *Decoder) decodeJSON(items []Item, data []byte) (_ []Item, cancels []string, err error) {
 	err = readJSON(data, func(in *jsonread.Reader) error {
 		return frameFields.each(in, func(field protowire.Number) (first error) {
 			if err := enter(in, '['); err != nil {
 				return err
 			}
 			for in.More() {
-				switch value := in.Value(); {
-				case first != nil, len(requests)+len(cancels) > MaxItems: // the frame will be rejected
+				switch {
+				case first != nil, len(items)+len(cancels) > MaxItems: // the frame will be rejected
+					in.Value()
 				case field == frameRequests:
-					requests = append(requests, value)
+					items = append(items, Item{})
+					item := &items[len(items)-1]
+					item.Err = d.readRequest(in, &item.Request)
 				default:
 					var id string
-					id, first = stringOf(value, "")
+					id, first = stringOf(in.Value(), "")
 					cancels = append(cancels, id)
 				}
 			}
 			return first
 		})
 	})
-	return requests, cancels, err
+	return items, cancels, err
 }
 
-func (d *Decoder) requestFromJSON(data []byte) (r Request, err error) {
-	err = readJSON(data, func(in *jsonread.Reader) error {
-		return envelopeFields.each(in, func(field protowire.Number) error { return d.readField(in, field, &r) })
-	})
+// readRequest consumes an envelope.
+func (d *Decoder) readRequest(in *jsonread.Reader, r *Request) error {
+	err := envelopeFields.each(in, func(field protowire.Number) error { return d.readField(in, field, r) })
 	d.method = r.Method
-	return r, err
+	return err
 }
 
 // readField consumes the value of a field of an envelope.
@@ -129,13 +132,12 @@ func readHeader(in *jsonread.Reader) (header []Field, err error) {
 		return nil, err
 	}
 	for in.More() {
-		name, value := in.Name(), in.Value()
-		if err != nil {
+		name, badName := stringOf(in.Value(), "")
+		value, badValue := stringOf(in.Value(), "")
+		if err = cmp.Or(err, badName, badValue); err != nil {
 			continue
 		}
-		f := Field{Name: string(bytes.ToLower(name))}
-		f.Value, err = stringOf(value, "")
-		switch {
+		switch f := (Field{strings.ToLower(name), value}); {
 		case len(header) == maxHeaders:
 			header, err = nil, errHeaders
 		case indexOf(header, f.Name) >= 0:
@@ -152,8 +154,8 @@ func EnvelopeFromJSON(data []byte) (*edgev1.Envelope, error) {
 	if err := CheckJSON(data); err != nil {
 		return nil, err
 	}
-	r, err := new(Decoder).requestFromJSON(data)
-	if err != nil {
+	var r Request
+	if err := readJSON(data, func(in *jsonread.Reader) error { return new(Decoder).readRequest(in, &r) }); err != nil {
 		return nil, err
 	}
 	r.Body = slices.Clone(r.Body) // the caller may reuse data

@@ -117,46 +117,50 @@ type Decoder struct {
 	scratch [maxHeaders]Field
 }
 
-// Split appends the envelopes of a ClientFrame to requests without decoding them, and returns its cancellations.
-func (d *Decoder) Split(requests [][]byte, data []byte) (_ [][]byte, cancels []string, err error) {
+// Item is an envelope of a frame. If it is malformed, Err says why, and Request has its ID if that is known.
+type Item struct {
+	Request
+	Err error
+}
+
+// Decode appends the envelopes of a ClientFrame to items, and returns its cancellations. An error rejects the whole frame.
+func (d *Decoder) Decode(items []Item, data []byte) (_ []Item, cancels []string, err error) {
 	if d.Codec == JSON {
-		requests, cancels, err = splitJSON(requests, data)
+		items, cancels, err = d.decodeJSON(items, data)
 	} else {
-		requests, cancels, err = splitProto(requests, data)
+		items, cancels, err = d.decodeProto(items, data)
 	}
-	if n := len(requests) + len(cancels); err == nil && (n == 0 || n > MaxItems) {
+	if n := len(items) + len(cancels); err == nil && (n == 0 || n > MaxItems) {
 		err = errItems
 	}
 	if err != nil {
 		return nil, nil, err
 	}
-	return requests, cancels, nil
+	return items, cancels, nil
 }
 
-func splitProto(requests [][]byte, data []byte) (_ [][]byte, cancels []string, err error) {
+func (d *Decoder) decodeProto(items []Item, data []byte) (_ []Item, cancels []string, err error) {
 	f := codec.Reader{Rest: data}
-	for len(requests)+len(cancels) <= MaxItems && f.Next() {
+	for len(items)+len(cancels) <= MaxItems && f.Next() {
 		if f.Data == nil { // to protobuf, a field of another wire type is an unknown one
 			continue
 		}
 		switch f.Field {
 		case frameRequests:
-			requests = append(requests, f.Data)
+			items = append(items, Item{})
+			item := &items[len(items)-1]
+			item.Err = d.requestFromProto(f.Data, &item.Request)
 		case frameCancels:
 			if !utf8.Valid(f.Data) {
-				return nil, nil, errText
+				return items, nil, errText
 			}
 			cancels = append(cancels, string(f.Data))
 		}
 	}
-	return requests, cancels, f.Err
+	return items, cancels, f.Err
 }
 
-// Request decodes an envelope that Split has returned. On an error, the result has the request's ID, if that is known.
-func (d *Decoder) Request(data []byte) (r Request, err error) {
-	if d.Codec == JSON {
-		return d.requestFromJSON(data)
-	}
+func (d *Decoder) requestFromProto(data []byte, r *Request) (err error) {
 	header := d.scratch[:0]
 	for i := 0; err == nil && i < len(data); {
 		tag, start, end := codec.FieldAt(wire.View(data), i)
@@ -186,7 +190,7 @@ func (d *Decoder) Request(data []byte) (r Request, err error) {
 	}
 	clear(header) // or the connection would keep the values
 	d.method, r.Header = r.Method, d.header
-	return r, err
+	return err
 }
 
 func (d *Decoder) addHeader(header []Field, data []byte) ([]Field, error) {
