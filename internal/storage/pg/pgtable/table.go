@@ -129,10 +129,11 @@ func inputOf(columns []rkcyimpl.Column) input {
 	for i, c := range columns {
 		name := Quote(c.Name)
 		names, values = append(names, name), append(values, WriteAs(c, "u."+name))
-		params = append(params, fmt.Sprintf("$%d::%s", i+1, TransferOf(c)))
+		params = append(params, fmt.Sprintf("unnest($%d::%s)", i+1, TransferOf(c)))
 	}
 	list := strings.Join(names, ", ")
-	return input{list, strings.Join(values, ", "), fmt.Sprintf("unnest(%s) AS u(%s)", strings.Join(params, ", "), list)}
+	// In a select list, unnest yields one row at a time. In FROM, it would first store each column, on disk if that is large.
+	return input{list, strings.Join(values, ", "), fmt.Sprintf("(SELECT %s) AS u(%s)", strings.Join(params, ", "), list)}
 }
 
 // Where returns the condition that matches the keys passed by KeyArgs. first is the number of their
