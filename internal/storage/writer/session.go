@@ -416,9 +416,9 @@ func (s *session) collect() error {
 	return nil
 }
 
-// applied records that s.update has been written. It returns errRestart if the session cannot
+// applied records that s.update has been written in the given time. It returns errRestart if the session cannot
 // continue.
-func (s *session) applied() error {
+func (s *session) applied(took time.Duration) error {
 	u, all := s.update, s.position.Applied
 	maps.Copy(all, u.To.Applied) // an update has only the offsets that have moved
 	s.position, s.update = u.To, nil
@@ -426,16 +426,12 @@ func (s *session) applied() error {
 	if u.To.CutNumber != u.From { // an update that only skips duplicates stores the old frontier
 		s.nextReport, s.progress = s.frontier.Next(), time.Now()
 	}
-	// After a large update, wait longer: more changes of the same instance then collapse into one write.
-	s.nextCut = time.Now().Add(s.w.cfg.Linger * time.Duration(min(1+countChanges(u)/1000, maxLingers)))
+	s.nextCut = time.Now().Add(pauseAfter(countChanges(u), took, s.w.cfg.Linger))
 	if s.collector.Overflowed() { // the next cut needs changes that were dropped, and only a new session reads them again
 		return errRestart
 	}
 	return nil
 }
-
-// maxLingers is the longest interval between updates, as a multiple of Config.Linger.
-const maxLingers = 4
 
 func countChanges(u *storageapi.Update) (n int) {
 	for _, b := range u.Batches {

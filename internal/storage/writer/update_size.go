@@ -10,6 +10,8 @@ const (
 	shortUpdateTime, updateTime, slowUpdateTime = 1500 * time.Millisecond, 2 * time.Second, 2500 * time.Millisecond
 	// maxDoublings limits how often the timeout of an update is doubled.
 	maxDoublings = 6
+	// maxLingers is the longest interval between updates, as a multiple of Config.Linger.
+	maxLingers = 4
 )
 
 // updateSizer chooses the size and the timeout of the next update. Large updates cost less per change, but readers see
@@ -55,4 +57,14 @@ func (z *updateSizer) failed(changes uint64, timedOut bool) (smaller bool) {
 		z.doublings = min(z.doublings+1, maxDoublings)
 	}
 	return z.limit < before
+}
+
+// pauseAfter returns how long changes accumulate after an update. After a large one, that is longer, so that more changes of
+// the same instance collapse into one write.
+func pauseAfter(changes int, took, linger time.Duration) time.Duration {
+	pause := linger * time.Duration(min(1+changes/1000, maxLingers))
+	if took > pause { // they have accumulated during the update, and the database has no time to lose
+		return linger
+	}
+	return pause
 }

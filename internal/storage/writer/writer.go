@@ -50,7 +50,7 @@ type Config struct {
 	// Linger is the minimum time between updates that are not full, so that an instance that
 	// changes several times is written once. A change that follows an idle period is written
 	// immediately. Under load the interval grows by Linger for every 1,000 changes in the last
-	// update, up to four times Linger. Default 100 ms.
+	// update, up to four times Linger, unless that update took longer. Default 100 ms.
 	Linger time.Duration
 	// ApplyTimeout limits the duration of an update within BatchMax and BatchBytes. A larger
 	// update gets proportionally more time, and each timeout doubles the next. Default 30 s.
@@ -290,6 +290,7 @@ func (w *Writer) work(ctx context.Context) error {
 	w.publish() // the update may stall, and the lag must show meanwhile
 	// The update stays in the session. If the failed attempt has committed after all, the retry finds the position
 	// changed, and starts a new session.
+	began := time.Now()
 	if err := w.apply(ctx, s.update); err != nil {
 		s.stalled = errors.Is(err, storageapi.ErrTooManyRejected)
 		return targetError{err}
@@ -298,7 +299,7 @@ func (w *Writer) work(ctx context.Context) error {
 	u := s.update
 	_, changes := s.covered(u)
 	w.status.count(changes)
-	err := s.applied()
+	err := s.applied(time.Since(began))
 	s.backlog.drop(s.position.Applied)
 	w.stage(u.To.Applied)                             // even if the session ends, because the update has been written
 	w.nextPosition = time.Now().Add(positionInterval) // the update has just compared the position
