@@ -13,7 +13,7 @@ import (
 
 // The time between the periodic checkpoints of a worker determines how much of the journal the next owner has to replay
 // after a crash. Each partition's checkpoint costs one or two requests, so the time is checkpointSpacing for each
-// checkpoint of the previous write, but between checkpointInterval and maxCheckpointInterval.
+// checkpoint of the previous write, but between checkpointInterval, which the pace stretches, and maxCheckpointInterval.
 const (
 	checkpointInterval    = 500 * time.Millisecond
 	checkpointSpacing     = 50 * time.Millisecond
@@ -98,8 +98,8 @@ func (p *Processor) storageOf(tp logrecord.TopicPartition) logrecord.TopicPartit
 // due reports whether the interval has passed since the last checkpoint batch, and c has
 // delivered that batch. A flush ends at a checkpoint batch, so without the second condition, flushes
 // that take longer than the interval would never catch up. It returns false if c is nil.
-func (cp *checkpointer) due(c *committer) bool {
-	interval := min(max(time.Duration(cp.written)*checkpointSpacing, checkpointInterval), maxCheckpointInterval)
+func (cp *checkpointer) due(c *committer, p pace) bool {
+	interval := min(max(time.Duration(cp.written)*checkpointSpacing, p.stretch(checkpointInterval)), maxCheckpointInterval)
 	return c != nil && c.checkpointBatches.Load() == 0 && time.Since(cp.lastBatch) >= interval
 }
 

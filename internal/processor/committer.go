@@ -40,10 +40,10 @@ const (
 // normally ends with a batch that has one. flushInterval is for the case that none comes.
 //
 // A flush that writes to many partitions costs many requests, so each partition adds flushIntervalPerPartition to the
-// following pause, during which reports are ignored. Large batches indicate that requests are queueing, and that CPU
-// time is better spent on them, so that amount is added again for every busyBatchResponses responses in the average
-// batch. The pause is at most checkpointInterval. It ends early when a checkpoint batch arrives or the collected
-// batches reach the size limit, which is between minFlushBytes and maxFlushBytes; see flushLimit.
+// following pause, during which reports are ignored. That amount is added again for every busyBatchResponses responses
+// in the average batch, whose pace also stretches flushInterval. The pause is at most checkpointInterval. It ends early
+// when a checkpoint batch arrives or the collected batches reach the size limit, which is between minFlushBytes and
+// maxFlushBytes; see flushLimit.
 //
 // An idle worker saves up its unused time as credit, up to maxFlushCredit, and skips pauses until the credit is spent.
 const (
@@ -366,7 +366,7 @@ func flushPause(batches []*committedBatch, partitions int) time.Duration {
 	}
 	spacing := time.Duration(partitions) * flushIntervalPerPartition
 	spacing += spacing * time.Duration(responses) / time.Duration(len(batches)*busyBatchResponses)
-	return min(flushInterval+spacing, checkpointInterval)
+	return min(pace(responses/len(batches)).stretch(flushInterval)+spacing, checkpointInterval)
 }
 
 // flushLimit returns the size limit for the flush that follows one of the given size and duration. The

@@ -37,10 +37,10 @@ type cutReporter struct {
 }
 
 // permit returns the worker's current knowledge of the cut topic, for engine.Input.CutLog. It returns nil if
-// the last report is more recent than reportInterval, which keeps the engine from producing another report yet. It
-// must be called on the worker goroutine.
-func (r *cutReporter) permit() *engine.CutLog {
-	if time.Since(r.lastReport) < reportInterval {
+// the last report is too recent, which keeps the engine from producing another report yet. It must be called on the
+// worker goroutine.
+func (r *cutReporter) permit(p pace) *engine.CutLog {
+	if time.Since(r.lastReport) < p.stretch(reportInterval) {
 		return nil
 	}
 	r.mu.Lock()

@@ -68,6 +68,7 @@ type worker struct {
 	recorder     *stepRecorder
 	watchdog     watchdog
 	stalls       stallSet
+	pace         pace
 	status       workerStatus
 
 	intake
@@ -283,7 +284,7 @@ func (w *worker) iterate(tick <-chan time.Time) error {
 			w.recordAttempts()
 		}
 		w.database.startLoads(w.engine)
-		w.startCommit(w.checkpointer.due(w.pipeline.committer.Load()))
+		w.startCommit(w.checkpointer.due(w.pipeline.committer.Load(), w.pace))
 		w.status.addBusy(began)
 		w.publish()
 	}
@@ -389,7 +390,7 @@ func (w *worker) startReads() {
 func (w *worker) step(records []logrecord.Record, direct []*engine.Submission) {
 	began := time.Now()
 	in := engine.Input{
-		Now: w.cfg.Now, Config: w.cfg.ConfigSet(), Fenced: w.paused.fencedEdges(), CutLog: w.reporter.permit(),
+		Now: w.cfg.Now, Config: w.cfg.ConfigSet(), Fenced: w.paused.fencedEdges(), CutLog: w.reporter.permit(w.pace),
 		Records: records, Submissions: direct, CallResults: w.calls.take(), LogRouting: w.cfg.LogRouting(),
 	}
 	w.database.fill(&in)
@@ -436,6 +437,7 @@ func (w *worker) startCommit(checkpoint bool) {
 		return
 	}
 	w.checkpointer.started(checkpoint)
+	w.pace = w.pace.next(len(b.Replies))
 	w.pipeline.start(c, b)
 }
 
