@@ -43,7 +43,8 @@ const (
 // following pause, during which reports are ignored. That amount is added again for every busyBatchResponses responses
 // in the average batch, whose pace also stretches flushInterval. The pause is at most checkpointInterval. It ends early
 // when a checkpoint batch arrives or the collected batches reach the size limit, which is between minFlushBytes and
-// maxFlushBytes; see flushLimit.
+// maxFlushBytes; see flushLimit. It also ends at fullPartitionBytes for each partition. More would need more requests
+// anyway, and only take memory.
 //
 // An idle worker saves up its unused time as credit, up to maxFlushCredit, and skips pauses until the credit is spent.
 const (
@@ -53,6 +54,7 @@ const (
 	minFlushBytes             = 1 << 20
 	maxFlushBytes             = 16 << 20
 	busyBatchResponses        = 24
+	fullPartitionBytes        = 2 << 20
 )
 
 // During a pause, flushLoop sleeps through batches that are smaller than quietBatchBytes, until quietBatches of
@@ -317,9 +319,9 @@ func setTimestamps(lists ...[]logrecord.Record) {
 }
 
 // gather returns the batches of the next flush. It waits for the first batch, and then collects
-// more until the given time, until a report within the last flushInterval before that time, or until they reach limit
-// bytes. It returns nil if the committer has stopped.
-func (c *committer) gather(until time.Time, limit int64) (batches []*committedBatch) {
+// more until the given time, until a report within the last flushInterval before that time, or until they have enough
+// bytes. It then adds those that are waiting, up to limit bytes. It returns nil if the committer has stopped.
+func (c *committer) gather(until time.Time, enough, limit int64) (batches []*committedBatch) {
 	due := time.NewTimer(time.Until(until))
 	defer due.Stop()
 	var bytes int64
@@ -337,7 +339,7 @@ func (c *committer) gather(until time.Time, limit int64) (batches []*committedBa
 				// The databases can use the changes once they have the report, so it ends the pause, unless that was
 				// extended.
 				reported := s.batch.Report != nil && time.Until(until) < flushInterval
-				expired = expired || reported
+				expired = expired || reported || bytes >= enough
 			case <-c.ctx.Done():
 				return nil
 			}
@@ -385,9 +387,9 @@ func flushLimit(old, bytes int64, took time.Duration) int64 {
 // worker.
 func (c *committer) flushLoop() {
 	var next time.Time // when the next flush is due
-	limit := int64(maxFlushBytes)
+	enough, limit := int64(maxFlushBytes), int64(maxFlushBytes)
 	for {
-		batches := c.gather(next, limit)
+		batches := c.gather(next, enough, limit)
 		if batches == nil {
 			return
 		}
@@ -399,6 +401,7 @@ func (c *committer) flushLoop() {
 		}
 		batches[len(batches)-1].last = last // a checkpoint batch is always the last of its flush
 		pause := flushPause(batches, len(last))
+		enough = int64(max(len(last), 1)) * fullPartitionBytes
 		var bytes int64
 		for _, s := range batches {
 			bytes += s.bytes

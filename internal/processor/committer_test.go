@@ -183,10 +183,24 @@ func TestCheckpointOrSizeLimitStartsFlushEarly(t *testing.T) {
 		for _, s := range []*committedBatch{{batch: &engine.Batch{}}, last, {batch: &engine.Batch{}}} {
 			c.flushQueue <- s
 		}
-		if batches := c.gather(time.Now().Add(time.Hour), minFlushBytes); len(batches) != 2 {
+		if batches := c.gather(time.Now().Add(time.Hour), maxFlushBytes, minFlushBytes); len(batches) != 2 {
 			t.Errorf("the flush has %d batches, want 2", len(batches))
 		}
 	}
+}
+
+// Batches that fill their requests end the pause too, and take a backlog with them.
+func TestFullRequestsStartFlushEarly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &committer{ctx: t.Context(), flushQueue: make(chan *committedBatch, 3)}
+		for range cap(c.flushQueue) {
+			c.flushQueue <- &committedBatch{batch: &engine.Batch{}, bytes: fullPartitionBytes}
+		}
+		began := time.Now()
+		if batches := c.gather(began.Add(time.Hour), fullPartitionBytes, maxFlushBytes); len(batches) != 3 || time.Since(began) > 0 {
+			t.Errorf("the flush began after %v with %d batches, want 3 at once", time.Since(began), len(batches))
+		}
+	})
 }
 
 // A report ends the pause between flushes, unless the previous flush was expensive and recent.
@@ -196,7 +210,7 @@ func TestReportStartsFlushLateInPause(t *testing.T) {
 			c := &committer{ctx: t.Context(), flushQueue: make(chan *committedBatch, 1)}
 			c.flushQueue <- &committedBatch{batch: &engine.Batch{Report: &rkcyv1.CutReport{}}}
 			began := time.Now()
-			c.gather(began.Add(pause), minFlushBytes)
+			c.gather(began.Add(pause), maxFlushBytes, minFlushBytes)
 			if time.Since(began) != want {
 				t.Errorf("with %v of the pause left, the flush began after %v, want %v", pause, time.Since(began), want)
 			}

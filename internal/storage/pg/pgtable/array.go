@@ -219,7 +219,7 @@ func Send(ctx context.Context, conn *pgx.Conn, work *pgx.Batch) error {
 // other connection uses that buffer, and the driver writes it synchronously.
 const (
 	bufferKey    = "rkcy.send"
-	maxKeptBytes = 2 << 20
+	maxKeptBytes = 8 << 20
 )
 
 // room is a message that has no bytes, but replaces the buffer to which it is appended with a larger one.
