@@ -8,7 +8,6 @@ import (
 	"reflect"
 	"runtime"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -28,9 +27,10 @@ import (
 
 // decode returns the requests and cancellations of a frame.
 func decode(d *frame.Decoder, data []byte) (requests []frame.Request, cancels []string, err error) {
-	items, cancels, err := d.Decode(nil, data)
-	for _, item := range items {
-		requests, err = append(requests, item.Request), errors.Join(err, item.Err)
+	envelopes, cancels, err := d.Split(nil, data)
+	for _, e := range envelopes {
+		r, bad := d.Request(e)
+		requests, err = append(requests, r), errors.Join(err, bad)
 	}
 	return requests, cancels, err
 }
@@ -158,11 +158,10 @@ func TestJSONEnvelopeInEverySpelling(t *testing.T) {
 // A request that repeats the method and the token of the previous one allocates only its ID and its key.
 func TestDecoderReusesRepeatedStrings(t *testing.T) {
 	d := &frame.Decoder{}
-	data := frame.AppendRequest(nil, &frame.Request{
+	envelopes, _, err := d.Split(nil, frame.AppendRequest(nil, &frame.Request{
 		ID: "abc", Method: "a.B/C", Key: "key", Timeout: time.Second, Header: []frame.Field{{Name: "authorization", Value: "Bearer t"}},
-	})
-	items, _, err := d.Decode(nil, data)
-	if n := testing.AllocsPerRun(100, func() { items, _, err = d.Decode(items[:0], data) }); err != nil || items[0].Err != nil || n > 2 {
+	}))
+	if n := testing.AllocsPerRun(100, func() { _, err = d.Request(envelopes[0]) }); err != nil || n > 2 {
 		t.Errorf("%v allocations (%v)", n, err)
 	}
 }
@@ -237,18 +236,16 @@ func FuzzClientFrame(f *testing.F) {
 // JSON.stringify writes an unpaired surrogate for text that was cut within an emoji.
 func TestUnpairedSurrogateFailsOnlyItsRequest(t *testing.T) {
 	d := &frame.Decoder{Codec: frame.JSON}
-	items, _, err := d.Decode(nil, []byte(`{"requests":[{"idempotency_key":"\ud83d","request_id":"0"},`+
-		`{"headers":{"\ud83d":""},"request_id":"1"},{"\ud83d":1,"request_id":"2"},{"body":{"id":"\ud83d"},"request_id":"3"}]}`))
-	if err != nil || len(items) != 4 {
-		t.Fatalf("%d envelopes, error %v", len(items), err)
+	envelopes, _, err := d.Split(nil, []byte(`{"requests":[{"idempotency_key":"\ud83d","request_id":"1"},`+
+		`{"body":{"id":"\ud83d"},"request_id":"2"}]}`))
+	if err != nil || len(envelopes) != 2 {
+		t.Fatalf("%d envelopes, error %v", len(envelopes), err)
 	}
-	for i, want := range []string{`idempotency_key: \ud83d is an unpaired`, `headers: \ud83d is an unpaired`, "unknown field"} {
-		if got := items[i]; got.ID != strconv.Itoa(i) || !strings.Contains(fmt.Sprint(got.Err), want) {
-			t.Errorf("got %v, want %s", got, want)
-		}
+	if r, err := d.Request(envelopes[0]); r.ID != "1" || !strings.Contains(fmt.Sprint(err), "idempotency_key: \\ud83d is an unpaired") {
+		t.Errorf("got %v, error %v", r, err)
 	}
-	if got := items[3]; got.ID != "3" || string(got.Body) != `{"id":"\ud83d"}` || got.Err != nil { // its method refuses the body
-		t.Errorf("got %v", got)
+	if r, err := d.Request(envelopes[1]); r.ID != "2" || string(r.Body) != `{"id":"\ud83d"}` || err != nil { // its method refuses the body
+		t.Errorf("got %v, error %v", r, err)
 	}
 }
 

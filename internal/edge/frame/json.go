@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -43,7 +42,7 @@ func (f fields) each(in *jsonread.Reader, set func(field protowire.Number) error
 	}
 	var seen uint64
 	for in.More() {
-		name, _ := jsonread.Text(in.Value()) // one with an unpaired surrogate is unknown, and must not spoil the whole frame
+		name := in.Name()
 		field := f[string(name)]
 		repeated := seen&(1<<field) != 0
 		seen |= 1 << field
@@ -64,37 +63,35 @@ func (f fields) each(in *jsonread.Reader, set func(field protowire.Number) error
 	return first
 }
 
-func (d *Decoder) decodeJSON(items []Item, data []byte) (_ []Item, cancels []string, err error) {
+func splitJSON(requests [][]byte, data []byte) (_ [][]byte, cancels []string, err error) {
 	err = readJSON(data, func(in *jsonread.Reader) error {
 		return frameFields.each(in, func(field protowire.Number) (first error) {
 			if err := enter(in, '['); err != nil {
 				return err
 			}
 			for in.More() {
-				switch {
-				case first != nil, len(items)+len(cancels) > MaxItems: // the frame will be rejected
-					in.Value()
+				switch value := in.Value(); {
+				case first != nil, len(requests)+len(cancels) > MaxItems: // the frame will be rejected
 				case field == frameRequests:
-					items = append(items, Item{})
-					item := &items[len(items)-1]
-					item.Err = d.readRequest(in, &item.Request)
+					requests = append(requests, value)
 				default:
 					var id string
-					id, first = stringOf(in.Value(), "")
+					id, first = stringOf(value, "")
 					cancels = append(cancels, id)
 				}
 			}
 			return first
 		})
 	})
-	return items, cancels, err
+	return requests, cancels, err
 }
 
-// readRequest consumes an envelope.
-func (d *Decoder) readRequest(in *jsonread.Reader, r *Request) error {
-	err := envelopeFields.each(in, func(field protowire.Number) error { return d.readField(in, field, r) })
+func (d *Decoder) requestFromJSON(data []byte) (r Request, err error) {
+	err = readJSON(data, func(in *jsonread.Reader) error {
+		return envelopeFields.each(in, func(field protowire.Number) error { return d.readField(in, field, &r) })
+	})
 	d.method = r.Method
-	return err
+	return r, err
 }
 
 // readField consumes the value of a field of an envelope.
@@ -132,12 +129,13 @@ func readHeader(in *jsonread.Reader) (header []Field, err error) {
 		return nil, err
 	}
 	for in.More() {
-		name, badName := stringOf(in.Value(), "")
-		value, badValue := stringOf(in.Value(), "")
-		if err = cmp.Or(err, badName, badValue); err != nil {
+		name, value := in.Name(), in.Value()
+		if err != nil {
 			continue
 		}
-		switch f := (Field{strings.ToLower(name), value}); {
+		f := Field{Name: string(bytes.ToLower(name))}
+		f.Value, err = stringOf(value, "")
+		switch {
 		case len(header) == maxHeaders:
 			header, err = nil, errHeaders
 		case indexOf(header, f.Name) >= 0:
@@ -154,8 +152,8 @@ func EnvelopeFromJSON(data []byte) (*edgev1.Envelope, error) {
 	if err := CheckJSON(data); err != nil {
 		return nil, err
 	}
-	var r Request
-	if err := readJSON(data, func(in *jsonread.Reader) error { return new(Decoder).readRequest(in, &r) }); err != nil {
+	r, err := new(Decoder).requestFromJSON(data)
+	if err != nil {
 		return nil, err
 	}
 	r.Body = slices.Clone(r.Body) // the caller may reuse data

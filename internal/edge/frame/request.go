@@ -117,50 +117,47 @@ type Decoder struct {
 	scratch [maxHeaders]Field
 }
 
-// Item is an envelope of a frame. If it is malformed, Err says why, and Request has its ID if that is known.
-type Item struct {
-	Request
-	Err error
-}
-
-// Decode appends the envelopes of a ClientFrame to items, and returns its cancellations. An error rejects the whole frame.
-func (d *Decoder) Decode(items []Item, data []byte) (_ []Item, cancels []string, err error) {
+// Split appends the envelopes of a ClientFrame to requests without decoding them, and returns its cancellations. Decoded
+// envelopes can take 70 times the frame's memory, so a frame must be counted and paced first, although JSON is then read twice.
+func (d *Decoder) Split(requests [][]byte, data []byte) (_ [][]byte, cancels []string, err error) {
 	if d.Codec == JSON {
-		items, cancels, err = d.decodeJSON(items, data)
+		requests, cancels, err = splitJSON(requests, data)
 	} else {
-		items, cancels, err = d.decodeProto(items, data)
+		requests, cancels, err = splitProto(requests, data)
 	}
-	if n := len(items) + len(cancels); err == nil && (n == 0 || n > MaxItems) {
+	if n := len(requests) + len(cancels); err == nil && (n == 0 || n > MaxItems) {
 		err = errItems
 	}
 	if err != nil {
 		return nil, nil, err
 	}
-	return items, cancels, nil
+	return requests, cancels, nil
 }
 
-func (d *Decoder) decodeProto(items []Item, data []byte) (_ []Item, cancels []string, err error) {
+func splitProto(requests [][]byte, data []byte) (_ [][]byte, cancels []string, err error) {
 	f := codec.Reader{Rest: data}
-	for len(items)+len(cancels) <= MaxItems && f.Next() {
+	for len(requests)+len(cancels) <= MaxItems && f.Next() {
 		if f.Data == nil { // to protobuf, a field of another wire type is an unknown one
 			continue
 		}
 		switch f.Field {
 		case frameRequests:
-			items = append(items, Item{})
-			item := &items[len(items)-1]
-			item.Err = d.requestFromProto(f.Data, &item.Request)
+			requests = append(requests, f.Data)
 		case frameCancels:
 			if !utf8.Valid(f.Data) {
-				return items, nil, errText
+				return nil, nil, errText
 			}
 			cancels = append(cancels, string(f.Data))
 		}
 	}
-	return items, cancels, f.Err
+	return requests, cancels, f.Err
 }
 
-func (d *Decoder) requestFromProto(data []byte, r *Request) (err error) {
+// Request decodes an envelope that Split has returned. On an error, the result has the request's ID, if that is known.
+func (d *Decoder) Request(data []byte) (r Request, err error) {
+	if d.Codec == JSON {
+		return d.requestFromJSON(data)
+	}
 	header := d.scratch[:0]
 	for i := 0; err == nil && i < len(data); {
 		tag, start, end := codec.FieldAt(wire.View(data), i)
@@ -190,7 +187,7 @@ func (d *Decoder) requestFromProto(data []byte, r *Request) (err error) {
 	}
 	clear(header) // or the connection would keep the values
 	d.method, r.Header = r.Method, d.header
-	return err
+	return r, err
 }
 
 func (d *Decoder) addHeader(header []Field, data []byte) ([]Field, error) {

@@ -76,7 +76,10 @@ type Conn struct {
 	paused    atomic.Bool   // the reader is waiting for the outbox to shrink, or for Config.Pace
 	frames    atomic.Uint64 // number of frames read
 
-	decoder frame.Decoder // belongs to the reader
+	// The reader owns these fields. It reuses the slices for each frame.
+	decoder   frame.Decoder
+	envelopes [][]byte
+	calls     []Arrival
 
 	mu       sync.Mutex
 	pending  map[string]*Call
@@ -178,44 +181,21 @@ func (c *Conn) read(ctx context.Context) error {
 			return err
 		}
 		c.frames.Add(1)
-		if err := c.handle(ctx, data, err); err != nil {
+		var envelopes [][]byte
+		var cancels []string
+		if err == nil {
+			envelopes, cancels, err = c.decoder.Split(c.envelopes[:0], data)
+		}
+		// A malformed frame is paced too, or a flood of them would be free.
+		if err := c.pace(ctx, len(envelopes)+len(cancels), len(data)); err != nil {
 			return err
 		}
+		if err != nil {
+			c.reject("", c.cfg.Status(codes.InvalidArgument, err.Error()))
+			continue
+		}
+		c.take(envelopes, cancels, len(data))
 	}
-}
-
-// scratch holds the requests of one frame. Connections share it, so that an idle one keeps nothing of its largest frame.
-type scratch struct {
-	items []frame.Item
-	calls []Arrival
-}
-
-var scratches = sync.Pool{New: func() any { return new(scratch) }}
-
-// handle starts or rejects a frame. malformed is the transport's error. The result ends the connection.
-func (c *Conn) handle(ctx context.Context, data []byte, malformed error) error {
-	s := scratches.Get().(*scratch)
-	var cancels []string
-	if malformed == nil {
-		s.items, cancels, malformed = c.decoder.Decode(s.items, data)
-	}
-	// A malformed frame is paced too, or a flood of them would be free.
-	if err := c.pace(ctx, len(s.items)+len(cancels), len(data)); err != nil {
-		return err
-	}
-	if malformed != nil {
-		c.reject("", c.cfg.Status(codes.InvalidArgument, malformed.Error()))
-		return nil
-	}
-	c.start(s, len(data))
-	clear(s.items)
-	clear(s.calls)
-	s.items, s.calls = s.items[:0], s.calls[:0]
-	scratches.Put(s)
-	for _, id := range cancels { // after Dispatch, which sets Work, because a frame may cancel its own requests
-		c.cancel(id)
-	}
-	return nil
 }
 
 func (c *Conn) pace(ctx context.Context, items, size int) error {
@@ -227,22 +207,29 @@ func (c *Conn) pace(ctx context.Context, items, size int) error {
 	return c.cfg.Pace(ctx, items, size)
 }
 
-// start starts the requests of a frame of the given size.
-func (c *Conn) start(s *scratch, size int) {
-	for i := range s.items {
-		item := &s.items[i]
+// take starts the requests of a frame of the given size, and applies its cancellations.
+func (c *Conn) take(envelopes [][]byte, cancels []string, size int) {
+	calls := c.calls[:0]
+	for _, e := range envelopes {
 		if size > 2*frameBytes { // a small, slow call must not keep a large frame in memory
-			item.Body = bytes.Clone(item.Body)
+			e = bytes.Clone(e)
 		}
-		call := &Call{id: item.ID, conn: c}
-		if st := c.register(call, item.Err); st != nil {
+		request, err := c.decoder.Request(e)
+		call := &Call{id: request.ID, conn: c}
+		if st := c.register(call, err); st != nil {
 			c.reject(call.id, st)
 			continue
 		}
-		s.calls = append(s.calls, Arrival{item.Request, call})
+		calls = append(calls, Arrival{request, call})
 	}
-	if len(s.calls) > 0 {
-		c.cfg.Dispatch(s.calls)
+	if len(calls) > 0 {
+		c.cfg.Dispatch(calls)
+	}
+	clear(envelopes)
+	clear(calls)
+	c.envelopes, c.calls = envelopes, calls
+	for _, id := range cancels { // after Dispatch, which sets Work, because a frame may cancel its own requests
+		c.cancel(id)
 	}
 }
 
