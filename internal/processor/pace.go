@@ -18,6 +18,14 @@ func (p pace) next(responses int) pace {
 	return (3*p + pace(min(responses, 2*maxStretch*stretchResponses))) / 4
 }
 
+// after returns the pace of a worker that has been idle for the given time.
+func (p pace) after(idle time.Duration) pace {
+	if idle >= reportInterval {
+		return 0
+	}
+	return p
+}
+
 // stretch returns the length of an interval at this pace.
 func (p pace) stretch(usual time.Duration) time.Duration {
 	return usual * time.Duration(min(max(p, stretchResponses), maxStretch*stretchResponses)) / stretchResponses

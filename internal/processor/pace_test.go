@@ -25,3 +25,12 @@ func TestIntervalsStretchOnlyWhileBatchesAreLarge(t *testing.T) {
 		}
 	}
 }
+
+func TestIdleWorkerForgetsItsPace(t *testing.T) {
+	busy := pace(maxStretch * stretchResponses)
+	for idle, want := range map[time.Duration]time.Duration{time.Millisecond: maxStretch * time.Second, reportInterval: time.Second} {
+		if got := busy.after(idle).stretch(time.Second); got != want {
+			t.Errorf("after %v without an event, a second becomes %v, want %v", idle, got, want)
+		}
+	}
+}

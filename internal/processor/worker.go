@@ -337,6 +337,7 @@ func (w *worker) await(tick <-chan time.Time, full bool) error {
 	case r := <-w.pipeline.inFlight:
 		w.finishCommit(r)
 	case <-tick:
+		w.pace = w.pace.after(time.Since(w.lastEvent))
 		w.process(nil, nil) // even during a commit, or a backlog of timers would stop the engine's clock
 		w.followJournal()
 		return nil
