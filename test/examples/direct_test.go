@@ -41,23 +41,14 @@ func TestExamplesRunDirectly(t *testing.T) {
 			if testing.Short() {
 				rounds = 15
 			}
-			e.repeat(load, rounds)
-			warm := e.startsByPath()
-			e.repeat(load, rounds)
-
-			var paths map[string]int
-			var total int
-			testkit.Eventually(t, "the worker has published its statistics", func() error {
-				paths, total = e.startsByPath(), 0
-				for path := range paths {
-					paths[path] -= warm[path]
-					total += paths[path]
-				}
-				if total < rounds*exampleUsers { // each round has a transaction
-					return fmt.Errorf("only %d transactions", total)
+			// A new row needs the database until the keys of its table have been scanned, which can outlast many rounds.
+			testkit.Eventually(t, "the caches are warm", func() error {
+				if paths, total := e.count(load, rounds); 10*(paths["uncached"]+paths["skipped"]) > total {
+					return fmt.Errorf("transactions by path: %v", paths)
 				}
 				return nil
 			})
+			paths, total := e.count(load, rounds)
 			share := 100 * float64(paths["direct"]) / float64(total)
 			t.Logf("%.1f%% of %d transactions have run directly: %v", share, total, paths)
 			if share < 90 {
@@ -168,6 +159,25 @@ func (e *example) repeat(load round, rounds int) {
 		})
 	}
 	e.require(nil, group.Wait())
+}
+
+// count is like repeat, and returns the number of transactions, by path and in all.
+func (e *example) count(load round, rounds int) (paths map[string]int, total int) {
+	e.t.Helper()
+	before := e.startsByPath()
+	e.repeat(load, rounds)
+	testkit.Eventually(e.t, "the worker has published its statistics", func() error {
+		paths, total = e.startsByPath(), 0
+		for path := range paths {
+			paths[path] -= before[path]
+			total += paths[path]
+		}
+		if total < rounds*exampleUsers { // each round has a transaction
+			return fmt.Errorf("only %d transactions", total)
+		}
+		return nil
+	})
+	return paths, total
 }
 
 var startsMetric = regexp.MustCompile(`(?m)^rkcy_transactions_started_total\{.*path="(\w+)".*\} (\S+)$`)
