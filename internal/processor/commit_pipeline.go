@@ -83,7 +83,7 @@ type commitResult struct {
 
 // start commits b with c in the background. No other commit may be in flight. The result arrives on
 // pl.inFlight.
-func (pl *commitPipeline) start(c *committer, b *engine.Batch) {
+func (pl *commitPipeline) start(c *committer, b *engine.Batch, p pace) {
 	done := make(chan commitResult, 1)
 	r := commitResult{records: b.Inputs}
 	pl.inFlight = done
@@ -91,7 +91,7 @@ func (pl *commitPipeline) start(c *committer, b *engine.Batch) {
 	pl.member.wg.Add(1)
 	pl.commits.run(pl.member.base, func() {
 		defer pl.member.wg.Done()
-		r.err = c.commit(b)
+		r.err = c.commit(b, p)
 		if r.err != nil { // their senders fall back to the log, where sequence numbers prevent a second run
 			failSubmissions(b, r.err)
 		}

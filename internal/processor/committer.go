@@ -40,20 +40,18 @@ const (
 // normally ends with a batch that has one. flushInterval is for the case that none comes.
 //
 // A flush that writes to many partitions costs many requests, so each partition adds flushIntervalPerPartition to the
-// following pause, during which reports are ignored. That amount is added again for every busyBatchResponses responses
-// in the average batch, whose pace also stretches flushInterval. The pause is at most checkpointInterval. It ends early
-// when a checkpoint batch arrives or the collected batches reach the size limit, which is between minFlushBytes and
-// maxFlushBytes; see flushLimit. It also ends at fullPartitionBytes for each partition. More would need more requests
-// anyway, and only take memory.
+// following pause, during which reports are ignored. The worker's pace stretches the pause, to at most checkpointInterval.
+// It ends early when a checkpoint batch arrives or the collected batches reach the size limit, which is between
+// minFlushBytes and maxFlushBytes; see flushLimit. It also ends at fullPartitionBytes for each partition. More would need
+// more requests anyway, and only take memory.
 //
 // An idle worker saves up its unused time as credit, up to maxFlushCredit, and skips pauses until the credit is spent.
 const (
 	flushInterval             = reportInterval + 20*time.Millisecond
-	flushIntervalPerPartition = 500 * time.Microsecond
+	flushIntervalPerPartition = time.Millisecond
 	maxFlushCredit            = time.Second
 	minFlushBytes             = 1 << 20
 	maxFlushBytes             = 16 << 20
-	busyBatchResponses        = 24
 	fullPartitionBytes        = 2 << 20
 )
 
@@ -133,6 +131,8 @@ type committer struct {
 // one stage of the pipeline at a time.
 type committedBatch struct {
 	batch *engine.Batch
+	// pace is the worker's pace when it closed the batch.
+	pace pace
 	// from is the journal offset after the batch.
 	from int64
 	// bytes is the size of the batch's journal record and the responses that it omits, capped at maxUndeliveredBytes. The
@@ -189,8 +189,8 @@ func (c *committer) close() {
 
 // commit appends b to the journal and starts to send its effects. If it returns nil, b is
 // committed; after an error the outcome is unknown. Calls must not overlap.
-func (c *committer) commit(b *engine.Batch) error {
-	s := &committedBatch{batch: b}
+func (c *committer) commit(b *engine.Batch, p pace) error {
+	s := &committedBatch{batch: b, pace: p}
 	if !b.IsEmpty() { // an empty batch still passes through the stages, for its report or its checkpoint
 		b.Offset = c.journal.Next()     // lets a takeover recognize a commit that the Kafka client has appended again
 		b.Held = c.edge.Hold(b.Replies) // first, because the next owner can name them as soon as the record is in the log
@@ -357,18 +357,12 @@ func (c *committer) gather(until time.Time, enough, limit int64) (batches []*com
 	}
 }
 
-// flushPause returns the pause after a flush that wrote batches to the given number of partitions.
-func flushPause(batches []*committedBatch, partitions int) time.Duration {
+// flushPause returns the pause after a flush that wrote to the given number of partitions.
+func flushPause(p pace, partitions int) time.Duration {
 	if partitions == 0 { // a flush without requests has cost nothing
 		return 0
 	}
-	responses := 0
-	for _, s := range batches {
-		responses += len(s.batch.Replies)
-	}
-	spacing := time.Duration(partitions) * flushIntervalPerPartition
-	spacing += spacing * time.Duration(responses) / time.Duration(len(batches)*busyBatchResponses)
-	return min(pace(responses/len(batches)).stretch(flushInterval)+spacing, checkpointInterval)
+	return min(p.stretch(flushInterval+time.Duration(partitions)*flushIntervalPerPartition), checkpointInterval)
 }
 
 // flushLimit returns the size limit for the flush that follows one of the given size and duration. The
@@ -400,7 +394,7 @@ func (c *committer) flushLoop() {
 			return
 		}
 		batches[len(batches)-1].last = last // a checkpoint batch is always the last of its flush
-		pause := flushPause(batches, len(last))
+		pause := flushPause(batches[len(batches)-1].pace, len(last))
 		enough = int64(max(len(last), 1)) * fullPartitionBytes
 		var bytes int64
 		for _, s := range batches {

@@ -297,7 +297,7 @@ func TestEpochClaimPrecedesUndeliveredBatches(t *testing.T) {
 	defer failpointtest.Reset()
 	before := c.journal.Next()
 	_, err := c.journal.Append(t.Context(), []byte("batch")) // commit does not append an empty batch
-	if err := errors.Join(err, c.commit(&engine.Batch{})); err != nil {
+	if err := errors.Join(err, c.commit(&engine.Batch{}, 0)); err != nil {
 		t.Error(err)
 	}
 	if got := c.position().From; got != before || c.journal.Next() == before {
@@ -315,13 +315,13 @@ func TestCommitsContinueWhileFlushIsBlocked(t *testing.T) {
 	defer close(released)
 	failpointtest.Set(failpoint.CommitSent, 1, func() { close(blocked); <-released })
 	defer failpointtest.Reset()
-	if err := c.commit(&engine.Batch{}); err != nil {
+	if err := c.commit(&engine.Batch{}, 0); err != nil {
 		t.Fatal(err)
 	}
 	<-blocked
 	defer time.AfterFunc(testkit.Timeout, func() { c.fail(errors.New("a commit has waited for the flush")) }).Stop()
 	for i := range 10 * 2000 { // ten seconds at the highest rate that one broker allows
-		if err := c.commit(&engine.Batch{}); err != nil {
+		if err := c.commit(&engine.Batch{}, 0); err != nil {
 			t.Fatalf("commit %d: %v", i, err)
 		}
 	}
@@ -352,7 +352,7 @@ func TestFlushesPreserveOrder(t *testing.T) {
 		if i%checkpoints == 0 {
 			b.Checkpoint, b.StateRecords = true, to(topics.State)
 		}
-		if err := c.commit(b); err != nil {
+		if err := c.commit(b, 0); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -439,7 +439,7 @@ func (w *worker) startCommit(checkpoint bool) {
 	}
 	w.checkpointer.started(checkpoint)
 	w.pace = w.pace.next(len(b.Replies))
-	w.pipeline.start(c, b)
+	w.pipeline.start(c, b, w.pace)
 }
 
 // finishCommit handles the result of the commit in flight.
