@@ -9,16 +9,16 @@ import (
 // the parameters: no key matches a row, and every write appends one. The target's position ensures that a change
 // is written once.
 func (t *Table) makeInsertOnly() {
-	var aliases, params, names, values []string
+	var aliases, names, values []string
 	for i, c := range t.Mapping.Columns {
 		alias := fmt.Sprint("c", i)
-		aliases, params = append(aliases, alias), append(params, fmt.Sprintf("$%d::%s", i+1, TransferOf(c)))
+		aliases = append(aliases, alias)
 		if !c.Key {
 			names, values = append(names, Quote(c.Name)), append(values, WriteAs(c, "u."+alias))
 		}
 	}
-	t.InsertRows = fmt.Sprintf("INSERT INTO %s (%s) SELECT %s FROM unnest(%s) AS u(%s)",
-		NameOf(t.Mapping), strings.Join(names, ", "), strings.Join(values, ", "), strings.Join(params, ", "), strings.Join(aliases, ", "))
+	t.InsertRows = fmt.Sprintf("INSERT INTO %s (%s) SELECT %s FROM %s",
+		NameOf(t.Mapping), strings.Join(names, ", "), strings.Join(values, ", "), unnested(t.Mapping.Columns, aliases))
 	t.UpsertRows, t.MergeRows = t.InsertRows, t.InsertRows
 	const none = "SELECT FROM unnest($1::text[]) WHERE false"
 	t.SelectRows, t.SelectKeys, t.DeleteRows = none, none, none

@@ -125,15 +125,22 @@ type input struct {
 }
 
 func inputOf(columns []rkcyimpl.Column) input {
-	var names, values, params []string
-	for i, c := range columns {
+	var names, values []string
+	for _, c := range columns {
 		name := Quote(c.Name)
 		names, values = append(names, name), append(values, WriteAs(c, "u."+name))
+	}
+	return input{strings.Join(names, ", "), strings.Join(values, ", "), unnested(columns, names)}
+}
+
+// unnested returns a FROM item with the alias u, which yields the array parameter of each column under the given name.
+func unnested(columns []rkcyimpl.Column, names []string) string {
+	var params []string
+	for i, c := range columns {
 		params = append(params, fmt.Sprintf("unnest($%d::%s)", i+1, TransferOf(c)))
 	}
-	list := strings.Join(names, ", ")
 	// In a select list, unnest yields one row at a time. In FROM, it would first store each column, on disk if that is large.
-	return input{list, strings.Join(values, ", "), fmt.Sprintf("(SELECT %s) AS u(%s)", strings.Join(params, ", "), list)}
+	return fmt.Sprintf("(SELECT %s) AS u(%s)", strings.Join(params, ", "), strings.Join(names, ", "))
 }
 
 // Where returns the condition that matches the keys passed by KeyArgs. first is the number of their
