@@ -411,7 +411,7 @@ func (r *replayer) apply(ctx context.Context, s *session) error {
 	if phases := s.update.Indexes; phases != nil {
 		marks = phases.Advance(marks)
 	}
-	err := s.applied(0)
+	err := s.applied()
 	s.backlog.drop(s.position.Applied)
 	r.at = s.position
 	r.at.Indexes = marks

@@ -416,9 +416,8 @@ func (s *session) collect() error {
 	return nil
 }
 
-// applied records that s.update has been written in the given time. It returns errRestart if the session cannot
-// continue.
-func (s *session) applied(took time.Duration) error {
+// applied records that s.update has been written. It returns errRestart if the session cannot continue.
+func (s *session) applied() error {
 	u, all := s.update, s.position.Applied
 	maps.Copy(all, u.To.Applied) // an update has only the offsets that have moved
 	s.position, s.update = u.To, nil
@@ -426,7 +425,6 @@ func (s *session) applied(took time.Duration) error {
 	if u.To.CutNumber != u.From { // an update that only skips duplicates stores the old frontier
 		s.nextReport, s.progress = s.frontier.Next(), time.Now()
 	}
-	s.nextCut = time.Now().Add(pauseAfter(countChanges(u), took, s.w.cfg.Linger))
 	if s.collector.Overflowed() { // the next cut needs changes that were dropped, and only a new session reads them again
 		return errRestart
 	}

@@ -290,7 +290,6 @@ func (w *Writer) work(ctx context.Context) error {
 	w.publish() // the update may stall, and the lag must show meanwhile
 	// The update stays in the session. If the failed attempt has committed after all, the retry finds the position
 	// changed, and starts a new session.
-	began := time.Now()
 	if err := w.apply(ctx, s.update); err != nil {
 		s.stalled = errors.Is(err, storageapi.ErrTooManyRejected)
 		return targetError{err}
@@ -299,7 +298,7 @@ func (w *Writer) work(ctx context.Context) error {
 	u := s.update
 	_, changes := s.covered(u)
 	w.status.count(changes)
-	err := s.applied(time.Since(began))
+	err := s.applied()
 	s.backlog.drop(s.position.Applied)
 	w.stage(u.To.Applied)                             // even if the session ends, because the update has been written
 	w.nextPosition = time.Now().Add(positionInterval) // the update has just compared the position
@@ -431,6 +430,7 @@ func (w *Writer) apply(ctx context.Context, u *storageapi.Update) error {
 	w.telemetry.recordUpdate(u, &w.session.backlog, began, err)
 	if err == nil {
 		w.size.succeeded(changes, took)
+		w.session.nextCut = time.Now().Add(pauseAfter(countChanges(u), took, w.cfg.Linger))
 		return nil
 	}
 	// An update that is refused at once, for what it contains, or by a database that is down, would fail at any size.
