@@ -14,11 +14,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	teamv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/team/proto/team/v1"
 )
 
-// The edge's cache still has the membership when the second read begins.
 func TestRemovalAppliesToTheNextDirectRead(t *testing.T) {
 	w := startTeam(t, platformtest.Config{})
 	read := func() (*call, codes.Code) {
@@ -31,6 +31,24 @@ func TestRemovalAppliesToTheNextDirectRead(t *testing.T) {
 	})
 	run(w, teamv1.MemberDelete(teamv1.MemberKey{Org: "acme", User: "alice"}))
 	if c, code := read(); code != codes.NotFound {
+		t.Errorf("after the removal: %v, %v", code, c.messages)
+	}
+}
+
+func TestRemovedMemberListsNothingThatIsWrittenAfterwards(t *testing.T) {
+	w := startTeam(t, platformtest.Config{})
+	list := func() (*call, codes.Code) {
+		c, st := w.grpc(t, w.owner, edgev1.ReadService_List_FullMethodName, &edgev1.ListRequest{
+			Concern: teamv1.DocConcern, Filter: ofAcme, Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE,
+		})
+		return c, st.Code()
+	}
+	if c, code := list(); !c.has(tenantMarker) {
+		t.Fatalf("before the removal: %v, %v", code, c.messages)
+	}
+	run(w, teamv1.MemberDelete(teamv1.MemberKey{Org: "acme", User: "alice"}))
+	run(w, teamv1.DocCreate(&teamv1.Doc{Id: "acme/later", Text: tenantMarker}))
+	if c, code := list(); code != codes.PermissionDenied {
 		t.Errorf("after the removal: %v, %v", code, c.messages)
 	}
 }

@@ -291,10 +291,9 @@ func (w *world) followEverywhere(t *testing.T, who caller) (ended func(want code
 	}
 }
 
-// wantShutOut checks that a user who has just been removed gets nothing a second later, on any path.
+// wantShutOut checks that a user who has just been removed gets nothing, on any path.
 func (w *world) wantShutOut(t *testing.T, who caller) {
 	t.Helper()
-	time.Sleep(time.Second) // this is the guarantee
 	alone := *w
 	alone.callers = []caller{who}
 	for _, p := range teamProbes() {

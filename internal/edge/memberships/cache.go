@@ -2,7 +2,6 @@ package memberships
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"time"
 
@@ -17,7 +16,8 @@ import (
 )
 
 const (
-	// lifetime is how long a role is trusted, counted from the start of its read. A removal thus takes effect within a second.
+	// lifetime is how long a quiet stream trusts a role, counted from the start of its read. It thus ends or is stale within a
+	// second of a removal.
 	lifetime = 900 * time.Millisecond
 	// refreshInterval is the time between two reads of a membership on which a stream depends.
 	refreshInterval = 250 * time.Millisecond
@@ -81,10 +81,8 @@ func New(rules *access.Rules, read Source) *Cache {
 
 // resolution is the state of resolving the tenants of one response. It is not safe for concurrent use.
 type resolution struct {
-	// since is when the response's data had been read.
+	// since is when the response's data had been read. No role counts unless its read began after that.
 	since moment
-	// current is true if no role counts unless its read began after that.
-	current bool
 	// paidFor is the key of the first membership that had to be read, or "".
 	paidFor string
 }
@@ -101,24 +99,13 @@ func (r *resolution) admitRead(account budget.Account, key string) error {
 	return account.Check()
 }
 
-// Resolver returns the Resolver for data that has been read for the caller in ctx, or nil if c is nil.
+// Resolver returns the Resolver for data that has been read for the caller in ctx, or nil if c is nil. It reads each membership
+// anew, so the caller gets nothing that was committed after its removal, and is not turned away just after it has joined.
 func (c *Cache) Resolver(ctx context.Context) access.Resolver {
 	if c == nil {
 		return nil
 	}
 	r := newResolution()
-	return func(rule *access.Rule, instance proto.Message) (txn.Caller, error) {
-		return c.resolve(ctx, rule, rule.TenantOf(instance), r, readTimeout)
-	}
-}
-
-// CurrentResolver is like Resolver, but reads each membership anew. Its caller therefore gets nothing that was committed
-// after its removal.
-func (c *Cache) CurrentResolver(ctx context.Context) access.Resolver {
-	if c == nil {
-		return nil
-	}
-	r := &resolution{since: now(), current: true}
 	return func(rule *access.Rule, instance proto.Message) (txn.Caller, error) {
 		return c.resolve(ctx, rule, rule.TenantOf(instance), r, readTimeout)
 	}
@@ -142,36 +129,7 @@ func (c *Cache) PatientResolver(ctx context.Context) access.Resolver {
 	}
 }
 
-// ErrNotCached is the only error of a CachedResolver.
-var ErrNotCached = errors.New("the membership has to be read")
-
-// CachedResolver returns a Resolver that never blocks, or nil if c is nil or the caller is not an end user.
-func (c *Cache) CachedResolver(caller txn.Caller) access.Resolver {
-	if c == nil || !caller.EndUser {
-		return nil
-	}
-	return func(rule *access.Rule, instance proto.Message) (txn.Caller, error) {
-		member := caller
-		member.Tenant, member.Role = rule.TenantOf(instance), ""
-		key := c.members.Key(member.Tenant, member.Name)
-		if key == "" {
-			return member, nil
-		}
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		e := c.entries[key]
-		if !e.isFresh() || !rule.Admits(e.role) { // see resolve
-			return member, ErrNotCached
-		}
-		member.Role = e.role
-		return member, nil
-	}
-}
-
 // resolve returns the caller in ctx as a rule must see it for the instances of a tenant.
-//
-// A role that the rule does not admit counts only if its read began after r.since. A user who has just joined, perhaps in the very
-// transaction whose response is being checked, must not be turned away.
 func (c *Cache) resolve(ctx context.Context, rule *access.Rule, tenant string, r *resolution, timeout time.Duration) (txn.Caller, error) {
 	caller := access.CallerFrom(ctx)
 	if !caller.EndUser || rule.Members == nil {
@@ -182,9 +140,8 @@ func (c *Cache) resolve(ctx context.Context, rule *access.Rule, tenant string, r
 	if key == "" {
 		return caller, nil
 	}
-	counts := func(role string, asked moment) bool { return rule.Admits(role) && !r.current || !asked.before(r.since) }
 	c.mu.Lock()
-	if e := c.entries[key]; e.isFresh() && counts(e.role, e.asked) {
+	if e := c.entries[key]; e != nil && !e.asked.before(r.since) {
 		caller.Role = e.role
 		c.mu.Unlock()
 		return caller, nil
@@ -199,7 +156,7 @@ func (c *Cache) resolve(ctx context.Context, rule *access.Rule, tenant string, r
 	defer cancel()
 	for clean.Err() == nil {
 		l, own := c.share(clean, account, key)
-		if l != nil && l.found && counts(l.role, l.asked) {
+		if l != nil && l.found && !l.asked.before(r.since) {
 			caller.Role = l.role
 			return caller, nil
 		}
@@ -226,7 +183,7 @@ func detached(ctx context.Context, timeout time.Duration) (context.Context, cont
 func (c *Cache) share(ctx context.Context, account budget.Account, key string) (l *lookup, own bool) {
 	c.mu.Lock()
 	l = c.lookups[key]
-	own = l == nil || l.asked.age() >= lifetime // the result of an older one could predate a removal by too long
+	own = l == nil || l.asked.age() >= lifetime // an older one may be stuck, and its result would have expired
 	if own {
 		l = &lookup{asked: now(), done: make(chan struct{})}
 		c.lookups[key] = l

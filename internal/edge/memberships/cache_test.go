@@ -129,11 +129,42 @@ func (r *rig) unconfirmed(user string) bool {
 	return slices.ContainsFunc(streams, func(s *Stream) bool { return s.caller.Name == user && s.Unconfirmed() })
 }
 
-func TestWarmRequestNeedsNoRead(t *testing.T) {
+func TestRemovalAppliesToTheNextResponse(t *testing.T) {
+	for name, roleOf := range map[string]func(*rig) string{
+		"read": func(r *rig) string {
+			role, _ := r.role("ann")
+			return role
+		},
+		"method": func(r *rig) string {
+			ctx, cancel := context.WithTimeout(r.as("ann"), time.Minute)
+			defer cancel()
+			c, _ := r.cache.PatientResolver(ctx)(r.rule, &guarded.Rank{Id: "bea/north"})
+			return c.Role
+		},
+		"list": func(r *rig) string {
+			c, _ := r.cache.ResolveList(r.as("ann"), r.rule, r.rule.TenantColumn.Name+` = "north"`)
+			return c.Role
+		},
+	} {
+		withRig(t, func(t *testing.T, r *rig) {
+			if role := roleOf(r); role != "leader" {
+				t.Fatalf("%s: a member has the role %q", name, role)
+			}
+			r.change(func() { r.roles = nil })
+			time.Sleep(time.Microsecond)
+			if role := roleOf(r); role != "" {
+				t.Errorf("%s: a removed member has the role %q", name, role)
+			}
+		})
+	}
+}
+
+func TestRowsOfOneTenantNeedOneRead(t *testing.T) {
 	withRig(t, func(t *testing.T, r *rig) {
+		resolve := r.cache.Resolver(r.as("ann"))
 		for range 100 {
-			if role, err := r.role("ann"); role != "leader" {
-				t.Fatal(role, err)
+			if c, err := resolve(r.rule, &guarded.Rank{Id: "bea/north"}); c.Role != "leader" {
+				t.Fatal(c, err)
 			}
 			time.Sleep(time.Millisecond)
 		}
@@ -269,24 +300,6 @@ func TestResponseToAWriteOutwaitsASlowRead(t *testing.T) {
 		defer cancel()
 		if c, err := r.cache.PatientResolver(ctx)(r.rule, &guarded.Rank{Id: "bea/north"}); c.Role != "leader" {
 			t.Error(c, err)
-		}
-	})
-}
-
-func TestCachedResolverTrustsOnlyAFreshMember(t *testing.T) {
-	withRig(t, func(t *testing.T, r *rig) {
-		isCached := func(user string) bool {
-			_, err := r.cache.CachedResolver(access.CallerFrom(r.as(user)))(r.rule, &guarded.Rank{Id: "bea/north"})
-			return err == nil
-		}
-		r.role("ann")
-		r.role("bob")
-		if !isCached("ann") || isCached("bob") {
-			t.Error("want only the member, because the other user may just have joined")
-		}
-		time.Sleep(lifetime)
-		if isCached("ann") {
-			t.Error("an expired role is trusted")
 		}
 	})
 }

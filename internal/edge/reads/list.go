@@ -41,7 +41,7 @@ func (s *Service) List(ctx context.Context, in *edgev1.ListRequest) (*edgev1.Lis
 	if err != nil {
 		return nil, s.withhold(ctx, in.GetConcern(), err)
 	}
-	// A list can wait for many seconds, and then has rows that were written after a removal.
+	// Only a read after the rows sees every removal that precedes them.
 	if now, err := s.cfg.Members.ResolveList(ctx, rule, in.GetFilter()); err != nil {
 		return nil, err
 	} else if now != member {

@@ -2,6 +2,7 @@ package dispatch
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync/atomic"
 
@@ -70,6 +71,17 @@ func (v *visibility) resolverOf(ctx context.Context, r *RequestCtx) access.Resol
 		return r.resolve
 	}
 	return v.members.PatientResolver(ctx)
+}
+
+var errNeedsMembership = errors.New("the membership has to be read")
+
+// withoutWaiting returns the resolver for a first attempt at the response of r, which may be nil. Most responses need no
+// membership, and thus no goroutine of their own.
+func (v *visibility) withoutWaiting(r *RequestCtx) access.Resolver {
+	if v.members == nil || !r.Client.Caller.EndUser {
+		return nil
+	}
+	return func(*access.Rule, proto.Message) (txn.Caller, error) { return txn.Caller{}, errNeedsMembership }
 }
 
 // checksMembership reports whether the method of r is a crud method that checks the membership of its caller, together with

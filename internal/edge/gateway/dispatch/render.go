@@ -12,7 +12,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
-	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -107,8 +106,8 @@ func (c *Calls) render(r *RequestCtx, on goroutine) (st *status.Status) {
 		return c.fail(r, r.options.effects.qualify(t.err))
 	}
 	out := c.Invoker.answerOf(r, &t.result)
-	err := c.Invoker.respond(r, c.visibility.members.CachedResolver(r.Client.Caller), &out)
-	if err != nil && errors.Is(err, memberships.ErrNotCached) {
+	err := c.Invoker.respond(r, c.visibility.withoutWaiting(r), &out)
+	if err != nil && errors.Is(err, errNeedsMembership) {
 		if on == shared {
 			return mustWait
 		}
@@ -127,7 +126,7 @@ func (c *Calls) render(r *RequestCtx, on goroutine) (st *status.Status) {
 func (c *Invoker) respond(r *RequestCtx, resolve access.Resolver, a *answer) error {
 	version, isRead := r.options.subject()
 	out, err := c.render(r, resolve, a, version, isRead)
-	if errors.Is(err, memberships.ErrNotCached) { // the caller tries again
+	if errors.Is(err, errNeedsMembership) { // the caller tries again
 		return err
 	}
 	if err != nil {

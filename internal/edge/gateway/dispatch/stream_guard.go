@@ -82,7 +82,7 @@ func (s *guardedStream) SendMsg(v any) error {
 			return ErrNoMessage
 		}
 		rules, response := s.calls.visibility, access.Response{Message: m.ProtoReflect().Interface()} // unwraps a Prepared
-		m, hidden, err := rules.filter(s.method.Name, s.client.Caller, rules.members.CurrentResolver(s.ctx), response)
+		m, hidden, err := rules.filter(s.method.Name, s.client.Caller, rules.members.Resolver(s.ctx), response)
 		if err != nil || hidden {
 			return err
 		}
