@@ -116,7 +116,8 @@ func parseTags(name string, values []string) (*tags, error) {
 }
 
 func badTags(name, text string) error {
-	return txn.Errorf(errcode.InvalidArgument, `%s %q is not valid; use * or a comma-separated list of quoted tags, like "3"`, name, text)
+	return txn.Errorf(errcode.InvalidArgument, // %q would make a tag without quotes look as if it had them
+		`%s %#q is not valid; use * or a comma-separated list of quoted tags, like "3"`, name, text)
 }
 
 // versions returns the versions in the tags, skipping tags that makeTag cannot have created.
