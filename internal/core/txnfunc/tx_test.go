@@ -463,6 +463,9 @@ func TestKeptTxDescribesItsOwnTransaction(t *testing.T) {
 		if kept.ID() != id || kept.Caller() != ann || kept.DueTime().UnixMilli() != 500 {
 			t.Errorf("got %v, %+v and %v; want %v, %+v and 500 ms", kept.ID(), kept.Caller(), kept.DueTime(), id, ann)
 		}
+		if key := kept.(txn.Saga).RequestKey(); key != "" {
+			t.Errorf("got the request key %s of another transaction", key)
+		}
 	}()
 	<-asked
 }
