@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -52,6 +53,11 @@ const portalPath = "/dev/portal"
 func devFrontend(address, dataDir string) http.Handler {
 	page := pageProxy(address)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// In a workspace of npm, Vite serves any file of the project, and so would serve the development key.
+		if strings.Contains(strings.ToLower(r.URL.Path), "/"+strings.ToLower(filepath.Base(dataDir))+"/") {
+			http.NotFound(w, r)
+			return
+		}
 		if r.URL.Path != portalPath {
 			page.ServeHTTP(w, r)
 			return
@@ -61,8 +67,9 @@ func devFrontend(address, dataDir string) http.Handler {
 			http.Error(w, "the portal is not running", http.StatusNotFound)
 			return
 		}
-		at.encrypted = r.TLS != nil // the portal has the edge's certificate
-		http.Redirect(w, r, at.portalURL(), http.StatusFound)
+		// Anyone can ask, so the link must not carry the key. The page's cookie also serves the portal.
+		withoutKey := Addresses{encrypted: r.TLS != nil} // the portal has the edge's certificate
+		http.Redirect(w, r, withoutKey.link(at.Portal), http.StatusFound)
 	})
 }
 

@@ -3,7 +3,9 @@ package cli
 import (
 	"cmp"
 	"fmt"
+	"net"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -15,8 +17,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 )
 
-// devKeyFile is the file in the data directory of an embedded run that holds the key of its
-// development tokens.
+// devKeyFile is the file in the data directory of an embedded run that holds the key that signs its
+// development tokens, and makes a caller an admin.
 const devKeyFile = "dev.key"
 
 // develop configures the edge of an embedded run whose data is in dir: it accepts development
@@ -36,13 +38,13 @@ func (f *runFlags) develop(cfg *platformfile.Config, dir string) {
 // developWithLocalRun calls develop if the process joins an embedded run that is in development mode. cfg alone cannot tell
 // that, because the run may have been given another platform file, or overrides.
 func (f *runFlags) developWithLocalRun(app node.Application, cfg *platformfile.Config) {
-	if at, joins := f.file.localRun(app); joins && at.Development {
+	if at, joins := f.file.localRun(app); joins && at.APIKey != "" {
 		f.develop(cfg, "."+app.Name)
 	}
 }
 
-// developmentDir returns service.Host.DevelopmentDir. A process is in development only if it has a development key. Any
-// caller is then an admin, so a convenience such as a logged link reveals nothing more. --embedded alone does not
+// developmentDir returns service.Host.DevelopmentDir. A process is in development only if it has a development key. It
+// then prints that key, so a convenience such as a logged link reveals nothing more. --embedded alone does not
 // count, because a platform on one machine runs in production with it.
 func (f *runFlags) developmentDir() string {
 	if f.devKey == "" {
@@ -57,15 +59,42 @@ func (f *runFlags) issuer(cfg platformfile.Config) (*devtoken.Issuer, error) {
 		return nil, nil // nil means that development mode is off
 	}
 	if cfg.Authenticates() {
-		return nil, usagef("--dev-key gives full access to callers without credentials, " +
+		return nil, usagef("--dev-key lets anyone get a token for any user, " +
 			"so it cannot be combined with authentication; omit it or edge.auth")
 	}
 	i, err := devtoken.LoadOrCreate(f.devKey)
 	if err != nil {
 		return nil, usagef("development key: %w", err)
 	}
-	i.Open = true
+	i.Mode = devtoken.Development
+	if f.waivers.unauthenticated {
+		i.Mode = devtoken.Open
+	}
 	return i, nil
+}
+
+// apiKey returns the development key, or "" outside development mode.
+func (f *runFlags) apiKey() (string, error) {
+	if f.devKey == "" {
+		return "", nil
+	}
+	i, err := devtoken.LoadOrCreate(f.devKey)
+	if err != nil {
+		return "", usagef("development key: %w", err)
+	}
+	return i.Key(), nil
+}
+
+// KeyFor returns APIKey if addr is a gRPC address of the run, and otherwise "". Any other port may be a tunnel to another platform.
+func (a Addresses) KeyFor(addr string) string {
+	_, port, err := net.SplitHostPort(addr)
+	if err != nil || !node.OnLoopback(addr) {
+		return ""
+	}
+	if strings.HasSuffix(a.GRPC, ":"+port) || strings.HasSuffix(a.PortalGRPC, ":"+port) {
+		return a.APIKey
+	}
+	return ""
 }
 
 // newToken returns the command that prints a development token.

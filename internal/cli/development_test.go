@@ -6,20 +6,30 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/cookiejar"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+
+	"github.com/rocketcycle/rocketcycle/internal/cli"
 )
 
 // request sends an HTTP request, and returns its status code and body as one string.
-func request(t *testing.T, method, url, body string) string {
+func request(t *testing.T, method, url, body string, header ...string) string {
 	t.Helper()
 	r, err := http.NewRequestWithContext(t.Context(), method, "http://"+url, strings.NewReader(body))
 	if err != nil {
 		t.Fatal(err)
 	}
 	r.Close = true
+	for field := range slices.Chunk(header, 2) {
+		r.Header.Set(field[0], field[1])
+	}
 	response, err := http.DefaultClient.Do(r)
 	if err != nil {
 		t.Fatal(err)
@@ -61,7 +71,7 @@ func TestEdgeServesAdminAPIAndTokensOnlyOnRequest(t *testing.T) {
 	} {
 		method, template, _ := strings.Cut(call, " ")
 		for addr, serves := range map[string]bool{public.at.HTTP: false, portal.at.Portal: true, dev.at.HTTP: true} {
-			got := request(t, method, addr+strings.Replace(template, "{id}", "x", 1), "")
+			got := request(t, method, addr+strings.Replace(template, "{id}", "x", 1), "", "X-Api-Key", dev.at.APIKey)
 			if missing := strings.Contains(got, "nothing is served") || strings.Contains(got, "is not served"); missing == serves {
 				t.Errorf("%s at %s: %s", call, addr, got)
 			}
@@ -102,4 +112,76 @@ func TestEdgeServesAdminAPIAndTokensOnlyOnRequest(t *testing.T) {
 	run("run --embedded", "platform", "token", "alice", "--dev-key", key+".missing")
 	run("cannot be combined with authentication",
 		append([]string{"run", "--role", "edge", "--dev-key", key, "--set", "edge.auth.keys=" + token}, free...)...)
+}
+
+// behindProxy returns the address of a proxy that leaves no trace in its requests, like a bare proxy_pass of nginx.
+func behindProxy(t *testing.T, addr string) string {
+	t.Helper()
+	proxy := httptest.NewServer(&httputil.ReverseProxy{
+		Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(&url.URL{Scheme: "http", Host: addr}) },
+	})
+	t.Cleanup(proxy.Close)
+	return proxy.Listener.Addr().String()
+}
+
+func TestVisitorOfADevelopmentRunIsNotStaff(t *testing.T) {
+	t.Parallel()
+	s, keyFile := newServers(t), filepath.Join(t.TempDir(), "dev.key")
+	at := start(t, "run", "--update", "--dev-key", keyFile, "--portal", "127.0.0.1:0", "--metrics-listen", "127.0.0.1:0", "-f", s.file,
+		"--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--set", "edge.admin_api=true").awaitReady().at
+	edge, portal := behindProxy(t, at.HTTP), behindProxy(t, at.Portal)
+
+	jar, _ := cookiejar.New(nil)
+	link, err := (&http.Client{Jar: jar}).Get("http://" + portal + "/?dev_key=" + at.APIKey)
+	if err != nil || link.Body.Close() != nil || link.StatusCode != http.StatusOK || link.Request.URL.RawQuery != "" {
+		t.Fatalf("the link leads to %v, %v", link, err)
+	}
+	cookie := jar.Cookies(link.Request.URL)[0].String()
+	if strings.Contains(cookie, at.APIKey) {
+		t.Errorf("the cookie %s has the key", cookie)
+	}
+
+	const staffToken = `{"user":"mallory","role":"admin"}`
+	for _, call := range [][3]string{
+		{http.MethodGet, edge + "/v1/instances/player"}, {http.MethodGet, edge + "/v1/platform"},
+		{http.MethodGet, portal + "/v1/platform"}, {http.MethodPost, edge + "/dev/token", staffToken},
+	} {
+		for _, c := range []struct {
+			header []string
+			want   string
+		}{
+			{nil, "401 "},
+			{[]string{"X-Api-Key", at.APIKey + "x"}, "401 "},
+			{[]string{"Cookie", cookie + "0"}, "401 "},
+			{[]string{"Cookie", cookie, "Sec-Fetch-Site", "cross-site"}, "401 "},
+			{[]string{"X-Api-Key", at.APIKey}, "200 "},
+			{[]string{"Authorization", "Bearer " + at.APIKey}, "200 "},
+			{[]string{"Cookie", cookie}, "200 "},
+		} {
+			if got := request(t, call[0], call[1], call[2], c.header...); !strings.HasPrefix(got, c.want) || strings.Contains(got, at.APIKey) {
+				t.Errorf("%v with %v: %.300s; want %s", call, c.header, got, c.want)
+			}
+		}
+	}
+	for url, want := range map[string]string{
+		edge + "/v1/platform": "dev.key", edge + "/?dev_key=wrong": "401 ", at.Metrics + "/debug/pprof/goroutine": "dev.key",
+	} {
+		if got := request(t, http.MethodGet, url, ""); !strings.Contains(got, want) {
+			t.Errorf("%s: %.300s; want %s", url, got, want)
+		}
+	}
+	if got := request(t, http.MethodPost, portal+"/dev/token", `{"user":"alice"}`); strings.HasPrefix(got, "200 ") {
+		t.Errorf("the portal issues tokens: %s", got)
+	}
+}
+
+func TestKeyIsOnlyForTheRunsOwnAddresses(t *testing.T) {
+	at := cli.Addresses{GRPC: "127.0.0.1:11371", PortalGRPC: "127.0.0.1:11374", APIKey: "key"}
+	for addr, want := range map[string]string{
+		"127.0.0.1:11371": "key", "localhost:11374": "key", "127.0.0.1:1371": "", "edge.example:11371": "", "": "",
+	} {
+		if got := at.KeyFor(addr); got != want {
+			t.Errorf("%q gets %q, want %q", addr, got, want)
+		}
+	}
 }

@@ -56,8 +56,11 @@ func startEmbedded(ctx context.Context, app node.Application, f runFlags, logger
 	if err := e.startDatabase(ctx, dir, logger, progress); err != nil {
 		return nil, err
 	}
-	at := Addresses{Kafka: e.bootstrap, Postgres: e.dsn, PID: os.Getpid(), Development: f.devKey != ""}
-	if err := writeReady(e.serversPath, at); err != nil {
+	key, err := f.apiKey()
+	if err == nil {
+		err = writeReady(e.serversPath, Addresses{Kafka: e.bootstrap, Postgres: e.dsn, APIKey: key, PID: os.Getpid()})
+	}
+	if err != nil {
 		return nil, errors.Join(err, e.stop())
 	}
 	return e, nil

@@ -61,6 +61,10 @@ func stoppedRunDir(app string) (dir string, ok bool) {
 func edgeConfig(app node.Application) edgecmd.Config {
 	return edgecmd.Config{
 		App: app.Name, DefaultAddr: platformv1.Default_Edge_Grpc, Nearby: func() (string, error) { return localEdge(app.Name) },
+		LocalKey: func(addr string) string {
+			at, _ := runIn("." + app.Name)
+			return at.KeyFor(addr)
+		},
 	}
 }
 

@@ -208,7 +208,7 @@ func TestJoiningProcessDevelopsOnlyIfLocalRunDoes(t *testing.T) {
 // The tutorial, also that of 0.1.0, kills the program with the second word of this line.
 func TestReadyFileHasNoCommaAfterThePID(t *testing.T) {
 	file := filepath.Join(t.TempDir(), serversFile)
-	if err := writeReady(file, Addresses{Portal: "a", PortalGRPC: "b", Metrics: "c", Development: true, PID: 42}); err != nil {
+	if err := writeReady(file, Addresses{Portal: "a", PortalGRPC: "b", Metrics: "c", APIKey: "d", PID: 42}); err != nil {
 		t.Fatal(err)
 	}
 	if text, err := os.ReadFile(file); err != nil || !strings.Contains(string(text), "\"pid\": 42\n") {

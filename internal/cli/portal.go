@@ -1,10 +1,11 @@
 package cli
 
 import (
-	"strings"
+	"net/url"
 
 	"github.com/spf13/cobra"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
@@ -54,17 +55,28 @@ func (f *portalFlags) args() []string {
 
 // portalAddr returns the portal's host:port, given the fields of its ready line.
 func portalAddr(words map[string]string) string {
-	_, addr, _ := strings.Cut(words["portal"], "://")
-	return addr
+	link, err := url.Parse(words["portal"])
+	if err != nil {
+		return ""
+	}
+	return link.Host
 }
 
-// portalURL returns the URL of the portal, or "" if there is no portal.
-func (a Addresses) portalURL() string {
-	if a.Portal == "" {
+// link returns the URL of the server at addr, or "" if addr is empty. In development mode, it carries the key.
+func (a Addresses) link(addr string) string {
+	if addr == "" {
 		return ""
 	}
 	if a.encrypted {
-		return "https://" + a.Portal
+		return devtoken.Link("https://"+addr, a.APIKey)
 	}
-	return "http://" + a.Portal
+	return devtoken.Link("http://"+addr, a.APIKey)
+}
+
+// pageLink returns the link to the application's page in development mode, and otherwise "".
+func (a Addresses) pageLink() string {
+	if !a.hasPage {
+		return ""
+	}
+	return a.link(a.HTTP)
 }

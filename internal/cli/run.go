@@ -143,8 +143,8 @@ accepted and then exits. On the second, it exits immediately.`,
 		"with --embedded, the host:port on which the broker listens; port 0 picks a free port")
 	flags.BoolVar(&f.update, "update", false, "run \"platform update\" and \"db migrate\" before starting (--embedded implies this flag)")
 	flags.StringVar(&f.devKey, "dev-key", "",
-		"run in development mode, with the key in this file, which is created if necessary: callers without\n"+
-			"credentials have full access and can get a token for any user (see \"platform token\"). Never use it in production")
+		"run in development mode, with the key in this file, which is created if necessary: callers with the key\n"+
+			"have full access, and others can get a token for any end user (see \"platform token\"). Never use it in production")
 	f.roles.add(cmd, app, &f.file)
 	f.portal.add(cmd)
 	f.dev.add(cmd)
@@ -177,12 +177,14 @@ type Addresses struct {
 	PortalGRPC string `json:"portal_grpc,omitempty"`
 	// Metrics is the address that Prometheus scrapes.
 	Metrics string `json:"metrics,omitempty"`
-	// Development is true if the process is in development mode.
-	Development bool `json:"development,omitempty"`
+	// APIKey is the development key, or "" outside development mode.
+	APIKey string `json:"api_key,omitempty"`
 	// PID must come last in the file. The tutorial reads its line with awk, and a comma would become part of the number.
 	PID int `json:"pid"`
 	// encrypted is set if the edge and the portal require TLS.
 	encrypted bool
+	// hasPage is set if the edge serves a front end.
+	hasPage bool
 }
 
 func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles, out, errOut io.Writer) (err error) {
@@ -470,7 +472,9 @@ func awaitIndexes(ctx context.Context, n *node.Node, logger *slog.Logger) {
 // those paths are set, and prints them in the "ready" line.
 func (s *serveConfig) announce(at Addresses) error {
 	at.Kafka, at.PID, at.encrypted = s.cfg.GetKafka().GetBootstrap(), os.Getpid(), s.cfg.Encrypts()
-	at.Development = s.flags.devKey != ""
+	if tokens := s.node.DevTokens; tokens != nil {
+		at.APIKey, at.hasPage = tokens.Key(), s.app.Frontend != nil
+	}
 	if r := s.node.Roles; r.Processor || r.Storage || r.Portal {
 		at.Postgres = s.cfg.Primary().GetDsn()
 	}
@@ -492,7 +496,7 @@ func readyLine(role string, at Addresses) string {
 	line := "ready"
 	for _, part := range [][2]string{
 		{"role", role}, {"http", at.HTTP}, {"grpc", at.GRPC}, {"kafka", at.Kafka}, {"postgres", pgclient.Redact(at.Postgres)},
-		{"metrics", at.Metrics}, {"portal", at.portalURL()},
+		{"metrics", at.Metrics}, {"portal", at.link(at.Portal)}, {"page", at.pageLink()},
 	} {
 		if part[1] != "" {
 			line += " " + part[0] + "=" + part[1]
@@ -505,7 +509,7 @@ func readyLine(role string, at Addresses) string {
 }
 
 // writeReady writes a ready file atomically, so that readers never see part of it. Only the owner
-// can read the file, because it contains the database password.
+// can read the file, because it contains the database password and the development key.
 func writeReady(file string, at Addresses) error {
 	raw, err := json.MarshalIndent(at, "", "  ")
 	if err != nil {

@@ -11,7 +11,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/ops/otelexport"
 )
 
@@ -66,7 +65,7 @@ func (f *telemetryFlags) start(ctx context.Context, s *serveConfig) (*otelexport
 			return errors.New("profiles are only for admins, and the application's own tokens identify none; " +
 				`create an API key with "platform key", and set edge.auth.keys in the platform file`)
 		}
-		return node.RequireAdmin(s.node.Platform.File, r, s.node.Logger)
+		return s.node.RequireAdmin(r)
 	}
 	p, err := otelexport.Start(ctx, cfg)
 	if err != nil {

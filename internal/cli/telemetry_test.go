@@ -46,13 +46,15 @@ func TestProfilesAreRefusedIfOnlyTokensMayAuthenticate(t *testing.T) {
 	}
 	open := func(service.Host) (service.Opened, error) { return service.Opened{}, nil }
 	mayIssue := node.Application{Services: []node.Service{{Open: open}}}
+	waived := devtoken.New()
+	waived.Mode = devtoken.Open
 	for name, c := range map[string]struct {
 		node    node.Config
 		refused bool
 	}{
 		"no service has Open": {node.Config{Platform: file}, false},
 		"a service has Open":  {node.Config{Platform: file, Application: mayIssue}, true},
-		"development mode":    {node.Config{Platform: file, Application: mayIssue, DevTokens: devtoken.New()}, false},
+		"development mode":    {node.Config{Platform: file, Application: mayIssue, DevTokens: waived}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := telemetryFlags{metrics: "127.0.0.1:0"}

@@ -92,7 +92,7 @@ func (p *portalRole) newServer(addr string) (*server.Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s, err := server.New(p.security.Apply(p.serverConfig(addr)), append(services, service.Definition{
+	s, err := server.New(p.security.Portal(p.serverConfig(addr)), append(services, service.Definition{
 		Register: func(r grpc.ServiceRegistrar, _ txn.Runner) {
 			adminv1.RegisterPortalServiceServer(r, portalService{node: p.process, sampler: &p.sampler})
 		},
@@ -195,7 +195,7 @@ func (s portalService) GetPortal(ctx context.Context, _ *adminv1.GetPortalReques
 			out.Forms[name] = model.Form()
 		}
 	}
-	if caller, known := auth.PrincipalFrom(ctx); known {
+	if caller, known := auth.PrincipalFrom(ctx); known && caller.ID() != "" { // the development key names nobody
 		out.User, out.Role = caller.ID(), caller.Role.String()
 	}
 	for _, c := range p.GetConcerns() {

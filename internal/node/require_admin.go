@@ -1,25 +1,27 @@
 package node
 
 import (
-	"log/slog"
 	"net/http"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// RequireAdmin returns an error if f configures authentication, and r lacks the credentials of an admin. It is for rare
-// requests: it loads the keys each time, so that a process without an edge needs them only when it is asked.
-func RequireAdmin(f *platformv1.File, r *http.Request, logger *slog.Logger) error {
-	s, err := OpenSecurity(f, nil, time.Now, logger)
-	if err != nil || s.auth == nil {
+// RequireAdmin returns an error if the node authenticates its callers or is in development mode, and r lacks the credentials of
+// an admin. It is for rare requests: it loads the keys each time, so that a process without an edge needs them only when it is asked.
+func (c Config) RequireAdmin(r *http.Request) error {
+	s, err := OpenSecurity(c.Platform.File, c.DevTokens, time.Now, c.Logger)
+	if err != nil {
 		return err
 	}
 	defer s.Close()
-	p, err := s.auth.Authenticate(r.Context(), auth.Credentials{
+	authenticator := s.Edge(c.Platform.GetEdge()).Authenticator
+	if authenticator == nil {
+		return nil
+	}
+	p, err := authenticator.Authenticate(r.Context(), auth.Credentials{
 		Authorization: r.Header.Values("Authorization"), APIKey: r.Header.Values("X-Api-Key"),
 	})
 	if err == nil && p.Role < auth.Admin {

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
@@ -26,9 +28,24 @@ func TestRequireAdminRejectsLowerRolesAndMissingKeys(t *testing.T) {
 		if c.key != "" {
 			r.Header.Set("X-Api-Key", c.key)
 		}
-		err := RequireAdmin(&platformv1.File{Edge: &platformv1.Edge{Auth: &platformv1.Auth{Keys: &c.file}}}, r, nil)
+		file := &platformv1.File{Edge: &platformv1.Edge{Auth: &platformv1.Auth{Keys: &c.file}}}
+		err := Config{Platform: platformfile.Config{File: file}}.RequireAdmin(r)
 		if (err == nil) != c.allowed {
 			t.Errorf("%+v: got the error %v", c, err)
 		}
+	}
+}
+
+func TestRequireAdminWantsTheDevelopmentKey(t *testing.T) {
+	issuer := devtoken.New()
+	issuer.Mode = devtoken.Development
+	cfg := Config{Platform: platformfile.Config{File: &platformv1.File{}}, DevTokens: issuer}
+	r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil)
+	if cfg.RequireAdmin(r) == nil {
+		t.Error("a caller without credentials is an admin")
+	}
+	r.Header.Set("X-Api-Key", issuer.Key())
+	if err := cfg.RequireAdmin(r); err != nil {
+		t.Error(err)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"log/slog"
+	"net/http"
 	"slices"
 	"time"
 
@@ -59,6 +60,27 @@ func (s Security) Apply(c server.Config) server.Config {
 	}
 	c.TLSFiles = s.tls
 	return c
+}
+
+// Portal is like Apply for the portal, which issues no development tokens.
+func (s Security) Portal(c server.Config) server.Config {
+	if s.dev == nil {
+		return s.Apply(c)
+	}
+	if s.dev.Mode == devtoken.Development {
+		// The wrapper hides development mode from the gateway, which does not know whether the application has accounts.
+		c.Authenticator = struct{ dispatch.Authenticator }{s.dev}
+	}
+	pages := c.Wrap
+	c.Wrap = func(api http.Handler) http.Handler {
+		next := pages(api)
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if !s.dev.OpenLink(w, r) {
+				next.ServeHTTP(w, r)
+			}
+		})
+	}
+	return s.Apply(c)
 }
 
 // Failures returns a failure for each issuer whose keys cannot be fetched.

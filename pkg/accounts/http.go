@@ -176,7 +176,7 @@ func (s *server) decode(w http.ResponseWriter, r *http.Request) (*request, error
 
 // pageFor returns the URL of the page that handles links.
 func (s *server) pageFor(r *http.Request) string {
-	// A forged header could send a victim's link to the attacker, but in development anyone is an admin anyway.
+	// A forged header could send a victim's link to the attacker, but a development edge accepts only local names.
 	if s.cfg.LinkURL != "" || !s.inDevelopment() {
 		return s.cfg.LinkURL
 	}

@@ -26,7 +26,8 @@ func TestServersFirstScreen(t *testing.T) {
 
 func firstScreen(t *testing.T, s *programtest.Platform) {
 	p := s.Start()
-	made := programtest.RPG(t, nil, "edge", "create", "player", "username=brock01", "--edge", p.Addresses.GRPC).Want(t, 0)
+	key := "RPG_API_KEY=" + p.Addresses.APIKey // the commands do not run in the directory of the run
+	made := programtest.RPG(t, []string{key}, "edge", "create", "player", "username=brock01", "--edge", p.Addresses.GRPC).Want(t, 0)
 	lines := strings.Split(made.Stdout, "\n")
 	id, found := strings.CutPrefix(lines[0], "id:        ")
 	if !found || id == "" {
@@ -35,7 +36,7 @@ func firstScreen(t *testing.T, s *programtest.Platform) {
 	if want := "id:        " + id + "\nusername:  brock01\nactive:    false\nlimits_id: \"\"\nowner:     \"\"\n"; made.Stdout != want {
 		t.Errorf("the answer is\n%swant\n%s", made.Stdout, want)
 	}
-	programtest.RPG(t, []string{"RPG_EDGE=" + p.Addresses.GRPC}, "edge", "read", "player", "id="+id).Want(t, 0, "brock01")
+	programtest.RPG(t, []string{key, "RPG_EDGE=" + p.Addresses.GRPC}, "edge", "read", "player", "id="+id).Want(t, 0, "brock01")
 	testkit.Eventually(t, "the row", func() error {
 		name, err := programtest.Value[string](s, "SELECT username FROM player WHERE id = $1", id)
 		if err == nil && name != "brock01" {

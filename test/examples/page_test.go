@@ -271,7 +271,8 @@ func (f *fleet) signIn(name string) *gamePage {
 func (f *fleet) visit(name string) *gamePage {
 	f.t.Helper()
 	p := &gamePage{f.t, browser.New(f.t, "Failed to load resource", "WebSocket connection")}
-	if err := chromedp.Do(p.ctx, chromedp.Navigate(f.origins[0]+"/?"+url.Values{"edge": f.origins[1:]}.Encode())); err != nil {
+	query := url.Values{"edge": f.origins[1:], "dev_key": {f.core.Addresses.APIKey}}
+	if err := chromedp.Do(p.ctx, chromedp.Navigate(f.origins[0]+"/?"+query.Encode())); err != nil {
 		f.t.Fatal(err)
 	}
 	p.await("#sign-in:not([hidden]) button", "Sign in")

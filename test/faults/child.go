@@ -165,7 +165,7 @@ func (s site) tokens() (issuer *devtoken.Issuer, err error) {
 		issuer, err = devtoken.Load(s.TokenKey)
 	}
 	if issuer != nil {
-		issuer.Open = true
+		issuer.Mode = devtoken.Open
 	}
 	return issuer, err
 }

@@ -296,7 +296,7 @@ func (s *bankSite) useSecondProject() {
 	started := other.develop()
 	url := "http://" + other.game.names["localhost:11370"]
 	b := s.laptop
-	visit(b, url+"/#signup")
+	visit(b, other.pageLink()+"#signup")
 	b.Submit("#signup", "email", "carol@example.com", "password", firstPassword)
 	visit(b, linkPattern(url, "confirm").FindString(other.dev.Await("#confirm=")))
 	b.Submit("#confirm")

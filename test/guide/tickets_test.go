@@ -56,7 +56,7 @@ func TestTickets(t *testing.T) {
 func buySeats(a *apprentice) {
 	b := browser.Tab{T: a.t, Ctx: browser.New(a.t, "WebSocket", "Failed to load resource")}
 	site := "http://" + a.game.names["localhost:11370"]
-	visit(b, site+"/#signup")
+	visit(b, a.pageLink()+"#signup")
 	b.Await("#signup", "")
 	a.log.Reset() // the guides have printed links too
 	b.Submit("#signup", "email", "dora.with.an.address.that.is.wider.than.a.phone@mail.example.com", "password", "three green teapots")

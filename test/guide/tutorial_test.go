@@ -19,6 +19,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 	"github.com/rocketcycle/rocketcycle/test/internal/browser"
 )
@@ -202,6 +203,12 @@ func (a *apprentice) develop() string {
 	return out + a.dev.Await(readyText)
 }
 
+// pageLink returns the link that the ready line has for the page.
+func (a *apprentice) pageLink() string {
+	key := must(os.ReadFile(filepath.Join(a.dir, "."+filepath.Base(a.dir), "dev.key")))
+	return devtoken.Link("http://"+a.game.names["localhost:11370"], strings.TrimSpace(string(key)))
+}
+
 const readyText = "ready http="
 
 // saved waits until "make dev" has dealt with a changed file. The project need not compile after each single change.
@@ -267,7 +274,7 @@ func TestTutorial(t *testing.T) {
 	// On a busy machine, the tutorial takes longer than one browser may live.
 	load := func() {
 		b = browser.Tab{T: t, Ctx: browser.New(t, "WebSocket", "Failed to load resource")} // restarts and refused requests
-		b.Check(chromedp.Do(b.Ctx, chromedp.Navigate("http://"+a.game.names["localhost:11370"])))
+		b.Check(chromedp.Do(b.Ctx, chromedp.Navigate(a.pageLink())))
 	}
 	ids, n := map[string]string{}, 0
 	checks := 0

@@ -4,6 +4,7 @@ package bots
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -37,7 +38,9 @@ func Command() *cobra.Command {
 		local, _ := cli.LocalRun("exchange")
 		addr := cmp.Or(*edge, local.GRPC, cli.DefaultGRPCAddr)
 		// The retries outlast the first start of the platform, which downloads PostgreSQL.
-		conn, err := client.New(client.Config{Addrs: []string{addr}, Timeout: 10 * time.Minute, Attempts: 200})
+		conn, err := client.New(client.Config{
+			Addrs: []string{addr}, Token: func() (string, error) { return keyFor(addr) }, Timeout: 10 * time.Minute, Attempts: 200,
+		})
 		if err != nil {
 			return err
 		}
@@ -48,6 +51,15 @@ func Command() *cobra.Command {
 		return nil
 	}
 	return cmd
+}
+
+// keyFor returns the development key for an edge. The bots start together with the platform, so they ask before each attempt.
+func keyFor(addr string) (string, error) {
+	local, running := cli.LocalRun("exchange")
+	if running && local.GRPC == "" {
+		return "", errors.New("the platform is still starting")
+	}
+	return local.KeyFor(addr), nil
 }
 
 // Run opens the markets, funds the bots, and trades until ctx ends. The client must be staff.

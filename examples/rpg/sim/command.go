@@ -93,8 +93,9 @@ func usagef(format string, args ...any) error {
 // the ready file, environment variables, or an embedded run in the current directory.
 func (f *flags) servers() error {
 	var at cli.Addresses
+	local, _ := cli.LocalRun("rpg")
 	if f.readyFile+f.Edge+os.Getenv(envEdge) == "" {
-		at, _ = cli.LocalRun("rpg")
+		at = local
 	}
 	if f.readyFile != "" {
 		raw, err := os.ReadFile(f.readyFile)
@@ -114,6 +115,7 @@ func (f *flags) servers() error {
 		return ""
 	}
 	f.Edge = first(f.Edge, at.GRPC, os.Getenv(envEdge), cli.DefaultGRPCAddr)
+	f.APIKey = first(at.KeyFor(f.Edge), local.KeyFor(f.Edge))
 	if len(f.postgres) == 0 {
 		if dsn := first(at.Postgres, os.Getenv(cli.EnvPostgresDSN)); dsn != "" {
 			f.postgres = []string{dsn}

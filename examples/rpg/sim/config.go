@@ -17,7 +17,9 @@ type Database struct {
 // Config configures a simulation.
 type Config struct {
 	// Edge is the gRPC address of the edge, host:port.
-	Edge      string
+	Edge string
+	// APIKey, if not empty, is sent with every request.
+	APIKey    string
 	Databases []Database
 	// Concerns describe the tables of the databases.
 	Concerns []platform.Concern

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
@@ -38,6 +39,9 @@ func Run(ctx context.Context, cfg Config) (*Result, error) {
 		return nil, &platform.ExitError{Code: platform.ExitUsage, Err: err}
 	}
 	s := &simulation{cfg: cfg, model: people(cfg.Characters)}
+	if cfg.APIKey != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, "x-api-key", cfg.APIKey)
+	}
 	s.mix, _ = mixNamed(cfg.Mix)
 	databases, closeAll, err := openAll(cfg)
 	if err != nil {

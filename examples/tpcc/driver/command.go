@@ -27,10 +27,10 @@ func newCommand(name, help string, run func(*cobra.Command, pb.TpccClient) error
 			cli.DefaultGRPCAddr+")")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		local, _ := cli.LocalRun("tpcc")
+		addr := cmp.Or(*edge, os.Getenv("TPCC_EDGE"), local.GRPC, cli.DefaultGRPCAddr)
 		// The client repeats a request with the same idempotency key, so a run outlasts a quick restart of the platform.
 		conn, err := client.New(client.Config{
-			Addrs:   []string{cmp.Or(*edge, os.Getenv("TPCC_EDGE"), local.GRPC, cli.DefaultGRPCAddr)},
-			Timeout: 2 * time.Minute, Attempts: 12,
+			Addrs: []string{addr}, APIKey: local.KeyFor(addr), Timeout: 2 * time.Minute, Attempts: 12,
 		})
 		if err != nil {
 			return &platform.ExitError{Code: platform.ExitUsage, Err: err}

@@ -42,6 +42,9 @@ type Config struct {
 	// Nearby returns the address of a locally running edge, or "" if there is none. It takes
 	// precedence over DefaultAddr. May be nil.
 	Nearby func() (string, error)
+	// LocalKey returns the development key if addr belongs to a locally running platform, and otherwise "". A command sends it
+	// unless it has other credentials. May be nil.
+	LocalKey func(addr string) string
 	// OpenAPI is the service's OpenAPI document; its summaries become help
 	// texts. May be nil.
 	OpenAPI []byte

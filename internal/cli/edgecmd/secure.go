@@ -86,6 +86,9 @@ func newClient(addr string, cfg Config) (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
+	if token+key+s.cert == "" && cfg.LocalKey != nil {
+		key = cfg.LocalKey(c.Addrs[0])
+	}
 	c.APIKey = key
 	if token != "" {
 		c.Token = func() (string, error) { return token, nil }

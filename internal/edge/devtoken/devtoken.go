@@ -45,11 +45,22 @@ const (
 // concurrent use.
 type Issuer struct {
 	key []byte
-	// Open enables development mode: a request without credentials is an admin, and the edge issues
-	// tokens at Path. The tokens therefore grant nothing that their callers lack. Set it before
-	// the first use.
-	Open bool
+	// Mode must be set before the first use.
+	Mode Mode
 }
+
+// Mode says who, besides the holders of tokens, is admitted.
+type Mode int
+
+const (
+	// TokensOnly admits nobody else.
+	TokensOnly Mode = iota
+	// Development makes a caller with the key an admin, and lets the edge issue tokens at Path. Loopback cannot take the place of
+	// the key, because a proxy opens it to everyone without leaving a trace in the requests.
+	Development
+	// Open is like Development, but needs no key. It is for test kits, and for those who have waived authentication.
+	Open
+)
 
 // New returns an issuer with a random key.
 func New() *Issuer { return &Issuer{key: []byte(rand.Text())} }
@@ -125,24 +136,26 @@ func usable(name string) bool {
 // Now returns the current time.
 func (*Issuer) Now() time.Time { return time.Now() }
 
-// Authenticate returns the principal of a development token. In development mode, a caller without
-// credentials is an admin without a name. Invalid credentials are always an error, so that a user
+// Authenticate returns the principal of a development token. A caller whom the Mode admits without
+// a token is an admin without a name. Invalid credentials are always an error, so that a user
 // whose token has expired does not become an admin.
 func (i *Issuer) Authenticate(_ context.Context, c auth.Credentials) (auth.Principal, error) {
 	switch n := len(c.Authorization) + len(c.APIKey); {
-	case n == 0 && i.Open:
+	case n == 0 && i.Mode == Open, i.HasKey(c):
 		return auth.Principal{Role: auth.Admin}, nil
+	case n == 0 && i.Mode == Development:
+		return reject("credentials are missing; give a token, as \"authorization: Bearer TOKEN\"; " + Remedy)
 	case n == 0:
 		return reject("credentials are missing; give a token, as \"authorization: Bearer TOKEN\"")
 	case n > 1 || len(c.APIKey) > 0:
-		return reject("this edge accepts no credentials other than one development token; API keys require edge.auth.keys")
+		return reject("this edge accepts no credentials other than one development token or its own dev.key; other API keys require edge.auth.keys")
 	}
-	scheme, token, _ := strings.Cut(strings.TrimSpace(c.Authorization[0]), " ")
-	if !strings.EqualFold(scheme, "bearer") {
+	token, ok := bearerToken(c.Authorization[0])
+	if !ok {
 		return reject("the authorization is not \"Bearer TOKEN\"")
 	}
 	var own claims
-	_, err := jwt.ParseWithClaims(strings.TrimSpace(token), &own, func(*jwt.Token) (any, error) { return i.key, nil },
+	_, err := jwt.ParseWithClaims(token, &own, func(*jwt.Token) (any, error) { return i.key, nil },
 		jwt.WithValidMethods([]string{jwt.SigningMethodHS256.Alg()}), jwt.WithAudience(audience), jwt.WithExpirationRequired())
 	switch {
 	case errors.Is(err, jwt.ErrTokenExpired):
@@ -153,6 +166,14 @@ func (i *Issuer) Authenticate(_ context.Context, c auth.Credentials) (auth.Princ
 	}
 	role, _ := auth.ParseRole(own.Role) // any other name grants no role
 	return auth.Principal{Kind: auth.KindJWT, Name: own.Subject, Tenant: own.Tenant, Role: role, Expires: own.ExpiresAt.Time}, nil
+}
+
+func bearerToken(authorization string) (token string, ok bool) {
+	scheme, token, _ := strings.Cut(strings.TrimSpace(authorization), " ")
+	if !strings.EqualFold(scheme, "bearer") {
+		return "", false
+	}
+	return strings.TrimSpace(token), true
 }
 
 func reject(text string) (auth.Principal, error) {

@@ -45,7 +45,7 @@ func TestOnlyMissingCredentialsMakeAnAdmin(t *testing.T) {
 	if p, err := i.Authenticate(t.Context(), auth.Credentials{}); txn.CodeOf(err) != errcode.Unauthenticated {
 		t.Errorf("outside development mode: %v, %v", p, err)
 	}
-	i.Open = true
+	i.Mode = devtoken.Open
 	if p, err := i.Authenticate(t.Context(), auth.Credentials{}); err != nil || p != (auth.Principal{Role: auth.Admin}) {
 		t.Errorf("in development mode: %v, %v", p, err)
 	}

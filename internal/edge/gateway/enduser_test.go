@@ -477,7 +477,7 @@ func TestStreamsEndWhenCredentialsChange(t *testing.T) {
 
 func TestOnlyDevelopmentModeIssuesTokens(t *testing.T) {
 	issuer := devtoken.New()
-	issuer.Open = true
+	issuer.Mode = devtoken.Open
 	n := startNotes(t, edge.Config{Authenticator: issuer})
 	var issued struct{ Token string }
 	if a := n.do(http.MethodPost, devtoken.Path,

@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/cli"
+
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
@@ -85,7 +87,7 @@ func TestNewFromDatabase(t *testing.T) {
 		{"POST /v1/transactions_rows", `{"id": "2026-01-02/2", "receipt": "r1"}`, 409, "receipt"},
 		{"GET /v1/label/1", "", 404, ""},
 	} {
-		status, body := request(t, at.HTTP, c.request, c.body)
+		status, body := request(t, at, c.request, c.body)
 		if status != c.status || !strings.Contains(strings.ReplaceAll(body, " ", ""), c.want) {
 			t.Errorf("%s: got %d %s, want %d and %s", c.request, status, body, c.status, c.want)
 		}
@@ -109,16 +111,19 @@ func TestNewFromDatabase(t *testing.T) {
 
 // request sends a request such as "GET /path" to an edge. It repeats the request while a load from the database
 // times out, as it can on a busy machine.
-func request(t *testing.T, edge, line, body string) (status int, response string) {
+func request(t *testing.T, at cli.Addresses, line, body string) (status int, response string) {
 	t.Helper()
 	method, path, _ := strings.Cut(line, " ")
 	key := rand.Text()
 	for deadline := time.Now().Add(2 * time.Minute); ; time.Sleep(100 * time.Millisecond) {
-		r, err := http.NewRequestWithContext(t.Context(), method, "http://"+edge+path, strings.NewReader(body))
+		r, err := http.NewRequestWithContext(t.Context(), method, "http://"+at.HTTP+path, strings.NewReader(body))
 		if err != nil {
 			t.Fatal(err)
 		}
 		r.Header.Set("Content-Type", "application/json")
+		if at.APIKey != "" {
+			r.Header.Set("X-Api-Key", at.APIKey)
+		}
 		if method != http.MethodGet {
 			r.Header.Set("Idempotency-Key", key)
 		}

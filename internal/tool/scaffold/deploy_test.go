@@ -156,7 +156,8 @@ func wantClosedBehindProxy(t *testing.T, dir string, edge cli.Addresses, keyFile
 		}
 		return response.Body.Close()
 	})
-	if code, body := request(t, web, "POST /v1/accounts", `{"id": "mallory", "balance": 1000000}`); code != http.StatusUnauthorized {
+	code, body := request(t, cli.Addresses{HTTP: web}, "POST /v1/accounts", `{"id": "mallory", "balance": 1000000}`)
+	if code != http.StatusUnauthorized {
 		t.Errorf("HTTP: %d %s", code, body)
 	}
 	create := []string{"edge", "create", "account", "balance=1000000", "--edge", fmt.Sprint("127.0.0.1:", proxy.GRPCPort)}

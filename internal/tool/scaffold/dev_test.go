@@ -70,6 +70,7 @@ func (s *devSession) send(method, path, body, want string) {
 		s.t.Fatal(err)
 	}
 	request.Header.Set("Content-Type", "application/json")
+	request.Header.Set("X-Api-Key", s.at.APIKey)
 	response, err := http.DefaultClient.Do(request)
 	if err != nil {
 		s.t.Fatal(err)

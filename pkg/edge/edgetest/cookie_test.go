@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
@@ -146,6 +147,30 @@ func TestCookieIdentifiesOnlyOwnAndListedPages(t *testing.T) {
 		}
 		if (err == nil) != opens {
 			t.Errorf("a WebSocket from %s: %v", origin, err)
+		}
+	}
+}
+
+func TestDevelopmentTokenNeedsTheKeyIfAServiceHasItsOwn(t *testing.T) {
+	services := withRoutes()
+	services[0].Open = func(service.Host) (service.Opened, error) {
+		verify := func(context.Context, string) (string, time.Time, error) { return "", time.Time{}, nil }
+		return service.Opened{Tokens: &service.Tokens{Issuer: "own", Prefix: "own_", Verify: verify}}, nil
+	}
+	issuer := devtoken.New()
+	issuer.Mode = devtoken.Development
+	server, err := edge.NewServer(edge.Config{Authenticator: issuer}, newPlayers(t), services...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	stopped := make(chan error, 1)
+	go func() { stopped <- server.Run(t.Context()) }()
+	t.Cleanup(func() { <-stopped })
+	<-server.Ready()
+	for key, want := range map[string]int{"": http.StatusUnauthorized, issuer.Key(): http.StatusOK} {
+		status, _ := exchange(t, http.MethodPost, "http://"+server.HTTPAddr()+devtoken.Path, `{"user":"own|ann"}`, "X-Api-Key", key)
+		if status != want {
+			t.Errorf("with the key %q: status %d, want %d", key, status, want)
 		}
 	}
 }

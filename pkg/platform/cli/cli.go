@@ -38,8 +38,16 @@ type Addresses struct {
 	PortalGRPC string `json:"portal_grpc,omitempty"`
 	// Metrics is the address that Prometheus scrapes.
 	Metrics string `json:"metrics,omitempty"`
+	// APIKey makes a caller an admin in development mode, and is otherwise empty. See [Addresses.KeyFor].
+	APIKey string `json:"api_key,omitempty"`
 	// PID is the ID of the "run" process that serves these addresses, with which a script or a test can stop it.
 	PID int `json:"pid"`
+}
+
+// KeyFor returns the value for client.Config.APIKey with which a command is an admin at the gRPC address addr. It is empty
+// unless addr belongs to this run, so that the key reaches no other platform.
+func (a Addresses) KeyFor(addr string) string {
+	return cli.Addresses{GRPC: a.GRPC, PortalGRPC: a.PortalGRPC, APIKey: a.APIKey}.KeyFor(addr)
 }
 
 // LocalRun returns the addresses of the "run --embedded" process that is running in the current directory, and whether
@@ -49,7 +57,7 @@ func LocalRun(app string) (at Addresses, ok bool) {
 	a, ok := cli.LocalRun(app)
 	return Addresses{
 		HTTP: a.HTTP, GRPC: a.GRPC, Kafka: a.Kafka, Postgres: a.Postgres, Portal: a.Portal, PortalGRPC: a.PortalGRPC,
-		Metrics: a.Metrics, PID: a.PID,
+		Metrics: a.Metrics, APIKey: a.APIKey, PID: a.PID,
 	}, ok
 }
 

@@ -90,7 +90,9 @@ func Start(t testing.TB, cfg Config) *Platform {
 		t: t, cfg: cfg, dir: t.TempDir(), links: devbroker.NewLinks(), tokens: devtoken.New(), faults: faults{known: map[int]injected{}},
 		logger: slog.New(slog.NewTextHandler(output{t}, &slog.HandlerOptions{Level: level})),
 	}
-	p.tokens.Open = !cfg.RequireCredentials
+	if !cfg.RequireCredentials {
+		p.tokens.Mode = devtoken.Open
+	}
 	p.application = p.faults.within(node.Application(cfg.Application))
 	if cfg.DSN == "" {
 		p.memory = memstore.NewMemory(node.Application(cfg.Application).Mappings()...)

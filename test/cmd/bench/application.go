@@ -143,7 +143,7 @@ func (c nodeConfig) tokens() (*devtoken.Issuer, error) {
 	if err != nil {
 		return nil, err
 	}
-	issuer.Open = true
+	issuer.Mode = devtoken.Open
 	return issuer, nil
 }
 

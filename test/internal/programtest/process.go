@@ -1,6 +1,7 @@
 package programtest
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"io/fs"
@@ -29,6 +30,7 @@ const Patience = testkit.Timeout
 // Addresses is the content of a ready file.
 type Addresses struct {
 	HTTP, GRPC, Metrics, Kafka, Postgres string
+	APIKey                               string `json:"api_key"`
 	PID                                  int
 }
 
@@ -178,7 +180,7 @@ func (p *Process) Client() rpgv1.RpgServiceClient {
 	if p.Conn == nil {
 		var err error
 		p.Conn, err = grpc.NewClient(p.Addresses.GRPC, grpc.WithTransportCredentials(insecure.NewCredentials()), p.oncall.DialOption(),
-			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(16<<20)))
+			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(16<<20)), grpc.WithPerRPCCredentials(apiKey(p.Addresses.APIKey)))
 		if err != nil {
 			p.T.Fatal(err)
 		}
@@ -186,6 +188,18 @@ func (p *Process) Client() rpgv1.RpgServiceClient {
 	}
 	return p.rpc
 }
+
+// apiKey sends the development key with each call, unless it is empty.
+type apiKey string
+
+func (k apiKey) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+	if k == "" {
+		return map[string]string{}, nil
+	}
+	return map[string]string{"x-api-key": string(k)}, nil
+}
+
+func (apiKey) RequireTransportSecurity() bool { return false }
 
 // Signal sends a signal, unless the process has exited.
 func (p *Process) Signal(s syscall.Signal) {

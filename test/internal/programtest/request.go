@@ -107,6 +107,9 @@ func (p *Process) Request(method, path, body string) (Answer, string) {
 	if err != nil {
 		p.T.Fatal(err)
 	}
+	if key := p.Addresses.APIKey; key != "" {
+		r.Header.Set("X-Api-Key", key)
+	}
 	response, err := http.DefaultClient.Do(r)
 	if err != nil {
 		p.T.Fatal(err)

@@ -6,6 +6,9 @@ import { byId, notify } from "./view.js";
 async function developmentToken(user: string, role?: string): Promise<string> {
   const request = { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify({ user, role }) };
   const response = await fetch("/dev/token", request);
+  if (response.status === 401) {
+    throw new Error("That is for staff. Open this page with the link that “make exchange” has printed.");
+  }
   if (!response.ok) {
     throw new Error(response.status === 400 ? `“${user}” is not a valid name.` : "This edge issues no development tokens.");
   }

@@ -20,12 +20,16 @@ export function connect(user: string, role?: string): EdgeClient {
 export async function developmentToken(user: string, role?: string): Promise<string> {
   for (const url of urls) {
     const request = { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify({ user, role }) };
-    const response = await fetch(`${url}/dev/token`, request).catch(() => undefined);
+    // A token with a role needs the cookie of the printed link, also at the other edges.
+    const response = await fetch(`${url}/dev/token`, { ...request, credentials: "include" }).catch(() => undefined);
     if (response?.ok) {
       return ((await response.json()) as { token: string }).token;
     }
     if (response?.status === 400) {
       throw new Error(`“${user}” is not a valid name.`);
+    }
+    if (response?.status === 401) {
+      throw new Error("That is for staff. Open this page with the link that “make run” has printed.");
     }
     if (response) {
       throw new Error("This edge issues no development tokens. Start the game with “make run”.");

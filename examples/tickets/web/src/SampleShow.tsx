@@ -12,7 +12,7 @@ const seats = rows.flatMap(([letter, length, price]) =>
   Array.from({ length }, (_, i) => ({ id: `${showId}-${letter}${String(i + 1).padStart(2, "0")}`, price: BigInt(price) })),
 );
 
-/** SampleShow offers to fill a theater. That works only in development, where a client without a token is an admin. */
+/** SampleShow offers to fill a theater. That works only in development, in a browser that has opened the printed link. */
 export function SampleShow({ shows, onAdded }: { shows: ListSnapshot<Show>; onAdded: (id: string) => void }) {
   const local = ["localhost", "127.0.0.1"].includes(location.hostname);
   if (!local || shows.state !== "live" || shows.rows.some(({ key }) => key === showId)) {

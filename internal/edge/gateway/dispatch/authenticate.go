@@ -207,7 +207,7 @@ func (i *Identity) authorize(m *Method, c *Client) *status.Status {
 		return rpcstatus.New(codes.Unauthenticated, "", nil, "%s", ErrCredentialsExpired)
 	case p.Kind == auth.KindAnonymous && !m.Anonymous:
 		return rpcstatus.New(codes.Unauthenticated, "", nil,
-			"credentials are missing; sign in to call %s, which is not open to anonymous users", m.Name[1:])
+			"credentials are missing; sign in to call %s, which is not open to anonymous users%s", m.Name[1:], i.developmentHint())
 	case p.EndUser() && !m.EndUsers:
 		option := "the method option end_users"
 		if m.Route {
@@ -267,10 +267,10 @@ func CredentialsError(ctx context.Context) error {
 	return nil
 }
 
-// httpCredentials extracts the credentials of an HTTP request, including a token in the
-// subprotocols of a WebSocket handshake.
-func httpCredentials(r *http.Request) auth.Credentials {
-	c := auth.Credentials{Authorization: r.Header[webNames[AuthorizationKey]], APIKey: r.Header[webNames[APIKeyKey]]}
+// HTTPCredentials extracts the credentials of an HTTP request, including a token in the
+// subprotocols of a WebSocket handshake. cookie is auth.Credentials.Cookie.
+func HTTPCredentials(r *http.Request, cookie []string) auth.Credentials {
+	c := auth.Credentials{Authorization: r.Header[webNames[AuthorizationKey]], APIKey: r.Header[webNames[APIKeyKey]], Cookie: cookie}
 	if r.TLS != nil {
 		c.Certificate = leaf(r.TLS.VerifiedChains)
 	}
@@ -297,9 +297,7 @@ func (i *Identity) Authenticated(r *http.Request, cookie []string) (*http.Reques
 	if i.Authenticator == nil {
 		return r, nil
 	}
-	presented := httpCredentials(r)
-	presented.Cookie = cookie
-	c, err := i.identify(r.Context(), presented, r.RemoteAddr)
+	c, err := i.identify(r.Context(), HTTPCredentials(r, cookie), r.RemoteAddr)
 	if err != nil {
 		return nil, i.errorMapper.WithoutNotes(i.errorMapper.ClientStatus(r.Context(), r.URL.Path, err))
 	}

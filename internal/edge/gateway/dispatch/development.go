@@ -15,14 +15,22 @@ import (
 // otherwise. No option other than the authenticator itself selects that mode, so an edge that
 // authenticates its callers cannot be in it.
 func (c Config) Development() *devtoken.Issuer {
-	if i, ok := c.Authenticator.(*devtoken.Issuer); ok && i.Open {
+	if i, ok := c.Authenticator.(*devtoken.Issuer); ok && i.Mode != devtoken.TokensOnly {
 		return i
 	}
 	return nil
 }
 
-// Open reports whether a caller without credentials has full access.
+// Open reports whether the edge lacks real authentication, so that anyone may be able to act as any user.
 func (c Config) Open() bool { return c.Authenticator == nil || c.Development() != nil }
+
+// developmentHint returns the end of the error for missing credentials. It is empty outside development mode.
+func (i *Identity) developmentHint() string {
+	if issuer, ok := i.Authenticator.(*devtoken.Issuer); ok && issuer.Mode == devtoken.Development {
+		return "; " + devtoken.Remedy
+	}
+	return ""
+}
 
 // development warns of the calls that work only in development mode.
 type development struct {
@@ -36,7 +44,7 @@ func (c *development) isAdmin(p *auth.Principal) bool {
 	return p.Role == auth.Admin && p.Name == "" && c.on
 }
 
-// apply keeps development mode from hiding what a call without credentials would get in production. If the
+// apply keeps the development key from hiding what a call without credentials would get in production. If the
 // method is open to anonymous users, the caller becomes one. Otherwise the call runs as an admin, with a warning.
 func (c *development) apply(r *RequestCtx) {
 	m := r.Target

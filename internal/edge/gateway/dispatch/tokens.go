@@ -72,7 +72,7 @@ func (i *Identity) Authenticate(ctx context.Context, c auth.Credentials) (auth.P
 		missing := len(c.Authorization)+len(c.APIKey) == 0 && c.Certificate == nil
 		if missing && len(i.own) > 0 && txn.CodeOf(err) == errcode.Unauthenticated {
 			// The Authenticator does not know of these tokens, and would advise an API key, which gives a page a staff role.
-			err = txn.Errorf(errcode.Unauthenticated, "credentials are missing; log in, and %s", remedy(&i.own[0]))
+			err = txn.Errorf(errcode.Unauthenticated, "credentials are missing; log in, and %s%s", remedy(&i.own[0]), i.developmentHint())
 		}
 		return p, err
 	}

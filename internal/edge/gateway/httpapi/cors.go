@@ -125,7 +125,7 @@ func (o *Origins) misdirected(r *http.Request) *status.Status {
 	}
 	return rpcstatus.New(codes.PermissionDenied, errreason.Origin, nil,
 		"host %q is not allowed: an edge on loopback without authentication accepts only local names, "+
-			"because every caller has full access; behind a proxy or a tunnel, authenticate staff first; "+
+			"because anyone can act as any user; behind a proxy or a tunnel, authenticate staff first; "+
 			"if only this machine can use that name, add its origin to the allowed origins", r.Host)
 }
 

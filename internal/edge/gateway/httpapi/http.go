@@ -1,9 +1,7 @@
 package httpapi
 
 import (
-	"bytes"
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -18,15 +16,16 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
-	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
-	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 )
 
 // ServeHTTP implements http.Handler.
 func (g *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if issuer := g.Config.Development(); issuer != nil && issuer.OpenLink(w, r) {
+		return
+	}
 	g.Peers.Address(r)
 	start, out := time.Now(), &dispatch.Recorder{ResponseWriter: w, Trace: dispatch.TraceparentOf(r.Header)}
 	if ctx := g.Access.Begin(r.Context()); ctx != r.Context() {
@@ -99,8 +98,6 @@ func (g *Handler) serveAPI(w http.ResponseWriter, r *http.Request) {
 	switch call, isConnect := w.(*connectCall); {
 	case isConnect:
 		g.connect.serve(call, r)
-	case r.URL.Path == devtoken.Path && g.Config.Development() != nil:
-		g.bounded(w, r, func(in received) { g.serveToken(w, r, in.body) })
 	case g.Config.RESTDisabled:
 		g.noRoute(w, r, http.StatusNotFound)
 	default:
@@ -328,37 +325,4 @@ func (o *Origins) authenticating(i *dispatch.Identity, next http.Handler) http.H
 		}
 		next.ServeHTTP(w, r)
 	})
-}
-
-// serveToken issues a development token.
-func (g *Handler) serveToken(w http.ResponseWriter, r *http.Request, body []byte) {
-	if r.Method != http.MethodPost {
-		notAllowed(w, r, []string{http.MethodPost})
-		return
-	}
-	var in struct {
-		User   string `json:"user"`
-		Tenant string `json:"tenant"`
-		Role   string `json:"role"`
-	}
-	d := json.NewDecoder(bytes.NewReader(body))
-	d.DisallowUnknownFields()
-	err := d.Decode(&in)
-	if err != nil {
-		fail(w, rpcstatus.New(codes.InvalidArgument, "", nil,
-			`the body is not valid: %v; send {"user": "NAME"}, optionally with "tenant" and "role"`, err))
-		return
-	}
-	p, token := auth.Principal{Name: in.User, Tenant: in.Tenant}, ""
-	if in.Role != "" {
-		p.Role, err = auth.ParseRole(in.Role)
-	}
-	if err == nil {
-		token, err = g.Config.Development().Token(p)
-	}
-	if err != nil {
-		fail(w, rpcstatus.Of(err))
-		return
-	}
-	writeBody(w, http.StatusOK, "application/json", []byte(`{"token":"`+token+"\"}\n")) // a JWT needs no escaping
 }

@@ -49,13 +49,14 @@ type fixedRoute struct{ verb, path string }
 // NewHandler returns the HTTP handler. All methods must already be registered.
 func NewHandler(c *dispatch.Calls, s *Sockets, services []dispatch.Service, document func() []byte, serving func() bool) (*Handler, error) {
 	g := &Handler{Calls: c, sockets: s, serving: serving, openapi: document, slowHolders: make(chan struct{}, dispatch.SlowHolders)}
-	s.Origins.Cookies = c.Config.AcceptsCookies()
+	s.Origins.Cookies = c.Config.AcceptsCookies() || c.Config.Development() != nil
 	var err error
 	g.mux, err = g.newMux()
 	if err != nil {
 		return nil, err
 	}
-	g.api = g.withFrontend(s.Origins.crossOrigin(s.Origins.authenticating(c.Identity, http.HandlerFunc(g.serveAPI))))
+	authenticated := s.Origins.authenticating(c.Identity, http.HandlerFunc(g.serveAPI))
+	g.api = g.withFrontend(s.Origins.crossOrigin(g.withDevTokens(authenticated)))
 	g.connect = newConnectServer(g)
 	clock := s.Origins.crossOrigin(Clock{Now: c.Config.Clock}.handler())
 	g.builtins = map[string]http.HandlerFunc{
