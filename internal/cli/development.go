@@ -120,7 +120,7 @@ your identity provider; see edge.auth.issuers in the platform file.`,
 			}
 			p := auth.Principal{Name: args[0], Tenant: tenant, Expires: time.Now().Add(lifetime)}
 			if role != "" {
-				p.Role, err = auth.ParseRole(role)
+				p.Role, p.Permissions, err = auth.ParseGrant(role)
 				if err != nil {
 					return usagef("--role: %w", err)
 				}
@@ -139,7 +139,7 @@ your identity provider; see edge.auth.issuers in the platform file.`,
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&tenant, "tenant", "", "tenant of the user")
-	flags.StringVar(&role, "role", "", "make the user a member of staff with this role: viewer, submitter, operator or admin")
+	flags.StringVar(&role, "role", "", "make the user a member of staff with this role: "+grantHelp)
 	flags.DurationVar(&lifetime, "lifetime", devtoken.Lifetime, "time after which the token expires")
 	flags.StringVar(&file, "dev-key", filepath.Join("."+app.Name, devKeyFile), "file with the key that signs the token")
 	_ = cmd.RegisterFlagCompletionFunc("role", cobra.FixedCompletions(auth.RoleNames(), cobra.ShellCompDirectiveNoFileComp))

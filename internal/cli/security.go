@@ -14,6 +14,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 )
 
+const grantHelp = "viewer, submitter, operator or admin; permissions may follow, as in viewer+refund"
+
 // newKey returns the command that creates an API key.
 func newKey(app node.Application) *cobra.Command {
 	var role, file, out string
@@ -33,11 +35,11 @@ so you can revoke a key by removing its line.`,
 			if len(args) != 1 {
 				return usagef("the name of the key's owner is required: %s NAME --role ROLE", cmd.CommandPath())
 			}
-			r, err := auth.ParseRole(role)
+			r, permissions, err := auth.ParseGrant(role)
 			if err != nil {
 				return usagef("--role: %w", err)
 			}
-			key, line, err := auth.NewKey(args[0], r)
+			key, line, err := auth.NewKey(args[0], r, permissions)
 			if err != nil {
 				return usagef("%w", err)
 			}
@@ -67,7 +69,7 @@ so you can revoke a key by removing its line.`,
 			return err
 		},
 	}
-	cmd.Flags().StringVar(&role, "role", "", "role granted to callers that use the key: viewer, submitter, operator or admin")
+	cmd.Flags().StringVar(&role, "role", "", "role granted to callers that use the key: "+grantHelp)
 	cmd.Flags().StringVarP(&out, "out", "o", "", "new file to write the key to (default: standard output)")
 	cmd.Flags().StringVar(&file, "auth-keys", "", "append the key's hash to this file of authorized keys, creating the file if necessary")
 	_ = cmd.RegisterFlagCompletionFunc("role", cobra.FixedCompletions(auth.RoleNames(), cobra.ShellCompDirectiveNoFileComp))

@@ -133,16 +133,16 @@ func warnWithoutTenants(e *platformv1.Edge, concerns []rkcyimpl.Concern, rules *
 
 func issuersOf(f *platformv1.File) (issuers []auth.Issuer, err error) {
 	for _, i := range f.GetEdge().GetAuth().GetIssuers() {
-		roles := map[string]auth.Role{}
-		for value, role := range i.GetRoles() {
-			roles[value], err = auth.ParseRole(role)
+		roles, permissions := map[string]auth.Role{}, map[string]string{}
+		for value, grant := range i.GetRoles() {
+			roles[value], permissions[value], err = auth.ParseGrant(grant)
 			if err != nil {
 				return nil, err
 			}
 		}
 		issuers = append(issuers, auth.Issuer{
 			URL: i.GetUrl(), Name: i.GetName(), JWKS: i.GetJwks(), RoleClaim: i.GetRoleClaim(), Roles: roles,
-			TenantClaim: i.GetTenantClaim(),
+			Permissions: permissions, TenantClaim: i.GetTenantClaim(),
 			// With the environment in the default, a token for staging is worthless in production.
 			Audience: cmp.Or(i.GetAudience(), f.GetName()+"."+f.GetEnvironment()),
 		})

@@ -105,8 +105,8 @@ type claims struct {
 	Role   string `json:"role,omitempty"`
 }
 
-// Token returns a token for the name, tenant and role of p. It expires at p.Expires or, if that is
-// zero, after Lifetime.
+// Token returns a token for the name, tenant, role and permissions of p. It expires at p.Expires or, if that
+// is zero, after Lifetime.
 func (i *Issuer) Token(p auth.Principal) (string, error) {
 	if !usable(p.Name) {
 		return "", txn.Errorf(errcode.InvalidArgument,
@@ -122,8 +122,11 @@ func (i *Issuer) Token(p auth.Principal) (string, error) {
 	c := claims{Tenant: p.Tenant, RegisteredClaims: jwt.RegisteredClaims{
 		Subject: p.Name, Audience: jwt.ClaimStrings{audience}, ExpiresAt: jwt.NewNumericDate(p.Expires),
 	}}
-	if p.Role != auth.None {
-		c.Role = p.Role.String()
+	if p.Role != auth.None || p.Permissions != "" {
+		c.Role = p.Grant()
+		if _, _, err := auth.ParseGrant(c.Role); err != nil {
+			return "", err
+		}
 	}
 	return jwt.NewWithClaims(jwt.SigningMethodHS256, c).SignedString(i.key)
 }
@@ -164,8 +167,9 @@ func (i *Issuer) Authenticate(_ context.Context, c auth.Credentials) (auth.Princ
 		return reject("the token is not a development token that was signed with this edge's key; " +
 			"get a new one, or name the token's issuer in edge.auth.issuers, which platformtest ignores")
 	}
-	role, _ := auth.ParseRole(own.Role) // any other name grants no role
-	return auth.Principal{Kind: auth.KindJWT, Name: own.Subject, Tenant: own.Tenant, Role: role, Expires: own.ExpiresAt.Time}, nil
+	p := auth.Principal{Kind: auth.KindJWT, Name: own.Subject, Tenant: own.Tenant, Expires: own.ExpiresAt.Time}
+	p.Role, p.Permissions, _ = auth.ParseGrant(own.Role) // any other text grants no role
+	return p, nil
 }
 
 func bearerToken(authorization string) (token string, ok bool) {

@@ -70,6 +70,13 @@ service Notes {
     option (google.api.http) = {post: "/v1/notes:closed", body: "*"};
     option idempotency_level = NO_SIDE_EFFECTS;
   }
+  rpc Refund(Page) returns (Page) {
+    option (google.api.http) = {post: "/v1/notes:refund", body: "*"};
+    option (rkcy.edge.v1.method).permission = "refund";
+  }
+  rpc Replace(Page) returns (Page) {
+    option (google.api.http) = {post: "/v1/notes:replace", body: "*"};
+  }
   rpc Follow(google.protobuf.StringValue) returns (stream Note) {
     option (google.api.http) = {get: "/v1/notes/{value}:follow"};
     option (rkcy.edge.v1.method) = {end_users: true, subscription: true};
@@ -184,7 +191,7 @@ func startNotes(t *testing.T, cfg edge.Config) *notes {
 			{StreamName: "Upload", ClientStreams: true, Handler: func(_ any, s grpc.ServerStream) error { return s.RecvMsg(page("")) }},
 		},
 	}
-	for _, name := range []string{"Open", "Closed"} {
+	for _, name := range []string{"Open", "Closed", "Refund", "Replace"} {
 		desc.Methods = append(desc.Methods, grpc.MethodDesc{MethodName: name, Handler: func(
 			_ any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor,
 		) (any, error) {
@@ -340,6 +347,28 @@ func TestMethodsAreClosedToEndUsersUnlessMarked(t *testing.T) {
 			t.Error(err)
 		}
 	})
+}
+
+func TestPermissionOpensOnlyItsMethod(t *testing.T) {
+	const refund, replace = "/lab.notes.v1.Notes/Refund", "/lab.notes.v1.Notes/Replace"
+	n := startNotes(t, edge.Config{})
+	agent := auth.Principal{Name: "sam", Role: auth.Viewer, Permissions: "refund"}
+	for _, c := range []struct {
+		who    auth.Principal
+		method string
+		code   codes.Code
+	}{
+		{agent, refund, codes.OK}, {agent, replace, codes.PermissionDenied}, {agent, openNotes, codes.PermissionDenied},
+		{auth.Principal{Name: "ada", Role: auth.Admin}, refund, codes.OK},
+		{auth.Principal{Name: "bea", Role: auth.Submitter, Permissions: "ban"}, refund, codes.PermissionDenied},
+		{operator, refund, codes.PermissionDenied}, {alice, refund, codes.PermissionDenied},
+	} {
+		n.each(t, n.token(c.who), func(t *testing.T, conn grpc.ClientConnInterface) {
+			if err := conn.Invoke(t.Context(), c.method, page("caller"), page("")); codeOf(err) != c.code {
+				t.Errorf("%v calls %s: %v; want %v", c.who, c.method, err, c.code)
+			}
+		})
+	}
 }
 
 func TestResponsesToEndUsersAreFiltered(t *testing.T) {

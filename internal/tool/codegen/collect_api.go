@@ -5,6 +5,8 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+
 	"google.golang.org/genproto/googleapis/api/annotations"
 	"google.golang.org/protobuf/compiler/protogen"
 	"google.golang.org/protobuf/proto"
@@ -128,6 +130,14 @@ func (c *collector) rpc(m *protogen.Method) *rpcModel {
 	readOnly := true
 	if r.internal && access.OpenToEndUsers(edge) {
 		c.errorf(m.Desc, "no client can call an internal rpc; remove \"internal\", or \"end_users\" and \"anonymous\"")
+	}
+	if permission := edge.GetPermission(); permission != "" {
+		if err := auth.CheckPermission(permission); err != nil {
+			c.errorf(m.Desc, "%s", err)
+		}
+		if r.internal || access.OpenToEndUsers(edge) {
+			c.errorf(m.Desc, "a permission restricts only staff who call the rpc; remove it, or \"internal\", \"end_users\" and \"anonymous\"")
+		}
 	}
 	switch {
 	case len(set) == 0:

@@ -497,6 +497,10 @@ func TestInvalidVisibilityIsRejected(t *testing.T) {
 
 		source("", "option (rkcy.v1.function) = {}; option (rkcy.edge.v1.method) = {internal: true, end_users: true};"): "" +
 			"no client can call an internal rpc",
+		source("", `option (rkcy.v1.function) = {}; option (rkcy.edge.v1.method) = {permission: "ban", internal: true};`): "" +
+			"a permission restricts only staff",
+		source("", `option (rkcy.v1.function) = {}; option (rkcy.edge.v1.method).permission = "ban users";`): "" +
+			"is not valid for a permission",
 	} {
 		dir := t.TempDir()
 		if err := os.WriteFile(filepath.Join(dir, "shop.proto"), []byte(text), 0o600); err != nil {

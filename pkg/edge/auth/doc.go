@@ -18,8 +18,8 @@
 //
 // These are the roles of staff. A valid JWT without any of them identifies an end user.
 //
-// This package only authenticates. A method declares the role it requires with the option
-// rkcy.edge.v1.method.role, and admits end users with the option end_users. Package edge enforces both.
+// This package only authenticates. A method declares what it requires of staff with the options
+// rkcy.edge.v1.method.role and permission, and admits end users with the option end_users. Package edge enforces them.
 //
 // The platform creates its [Authenticator] from the section edge.auth of the platform file. In tests, packages edgetest
 // and platformtest issue tokens for any [Principal].

@@ -42,6 +42,9 @@ type Issuer struct {
 	// Roles maps claim values to roles. RoleClaim requires it. Only its keys grant a role, because the issuer may use
 	// a name such as "admin" for another purpose.
 	Roles map[string]Role
+	// Permissions maps keys of Roles to the permissions that they also grant, in the form of Principal.Permissions. A token
+	// has those of all its values.
+	Permissions map[string]string
 	// TenantClaim, if set, names the claim that holds the tenant, in the same way as RoleClaim.
 	// Its value is a string or an integer; 7 and "7" name the same tenant.
 	TenantClaim string
@@ -79,6 +82,10 @@ func validateIssuers(issuers []Issuer) error {
 			"the name %q must be 1 to 256 bytes of printable text without %q", c.Name, separator)
 		check(c.Audience != "", "the audience is missing; without it, tokens issued for other services would be accepted")
 		check(c.RoleClaim == "" || len(c.Roles) > 0, "RoleClaim needs Roles, which says what values of the claim grant a role")
+		for value, permissions := range c.Permissions {
+			_, _, err := ParseGrant(Principal{Role: c.Roles[value], Permissions: permissions}.Grant())
+			check(err == nil, "the permissions of %q need a role in Roles, and valid names: %v", value, err)
+		}
 		check(c.Leeway > 0, "the leeway must not be negative")
 		if c.JWKS == "" || isURL(c.JWKS) {
 			err := checkURL(cmp.Or(c.JWKS, c.URL))
@@ -136,7 +143,8 @@ func (i *issuer) principal(claims jwt.MapClaims) (Principal, error) {
 	if err != nil || expires == nil { // the validator has already checked this
 		return Principal{}, unauthenticated("the token has no exp (expiration time) claim")
 	}
-	p := Principal{Kind: KindJWT, Name: i.cfg.Name + separator + subject, Role: i.role(claims), Expires: expires.Add(i.cfg.Leeway)}
+	p := Principal{Kind: KindJWT, Name: i.cfg.Name + separator + subject, Expires: expires.Add(i.cfg.Leeway)}
+	p.Role, p.Permissions = i.grant(claims)
 	if claim := claimAt(claims, i.cfg.TenantClaim); claim != nil && i.cfg.TenantClaim != "" {
 		tenant := tenantName(claim)
 		if !usable(tenant) {
@@ -176,10 +184,10 @@ func claimAt(claims jwt.MapClaims, path string) any {
 	return at
 }
 
-// role returns the highest role in the role claim, or None if the claim is missing or has no known name.
-func (i *issuer) role(claims jwt.MapClaims) Role {
+// grant returns the highest role in the role claim and all its permissions, or None if the claim is missing or has no known name.
+func (i *issuer) grant(claims jwt.MapClaims) (_ Role, permissions string) {
 	if i.cfg.RoleClaim == "" {
-		return None
+		return None, ""
 	}
 	var names []string
 	switch v := claimAt(claims, i.cfg.RoleClaim).(type) {
@@ -195,9 +203,9 @@ func (i *issuer) role(claims jwt.MapClaims) Role {
 			}
 		}
 	}
-	role := None
-	for _, name := range names {
-		role = max(role, i.cfg.Roles[name])
+	role, sets := None, make([]string, len(names))
+	for n, name := range names {
+		role, sets[n] = max(role, i.cfg.Roles[name]), i.cfg.Permissions[name]
 	}
-	return role
+	return role, joinPermissions(sets)
 }

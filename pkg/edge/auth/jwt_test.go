@@ -244,6 +244,21 @@ func TestRoleClaim(t *testing.T) {
 	}
 }
 
+func TestTokenHasThePermissionsOfAllItsValues(t *testing.T) {
+	id := newIssuer(t, "k1")
+	a := fromFile(t, id, auth.Issuer{
+		Roles:       map[string]auth.Role{"support": auth.Viewer, "moderator": auth.Viewer, "sre": auth.Operator},
+		Permissions: map[string]string{"support": "refund", "moderator": "mute+ban"},
+	})
+	for want, claim := range map[string]any{
+		"viewer+refund": "support", "operator+ban+mute+refund": []string{"support", "sre", "moderator"}, "none": "viewer+refund",
+	} {
+		if p, err := a.Authenticate(t.Context(), bearer(id.sign(claims(jwt.MapClaims{"role": claim})))); err != nil || p.Grant() != want {
+			t.Errorf("%v: got %v, %v; want %s", claim, p, err, want)
+		}
+	}
+}
+
 // An issuer that is trusted to identify users does not also appoint staff, unless its configuration says so.
 func TestIssuerGrantsNoRoleByDefault(t *testing.T) {
 	id := newIssuer(t, "k1")

@@ -24,18 +24,22 @@ const (
 
 // NewKey generates an API key and the key file line that authorizes it. The line contains only a
 // SHA-256 hash of the key, which is sufficient because the key has 256 random bits.
-func NewKey(name string, role Role) (key, line string, err error) {
+func NewKey(name string, role Role, permissions ...string) (key, line string, err error) {
 	if err := checkName(name); err != nil {
 		return "", "", err
 	}
 	if role == None {
 		return "", "", errors.New("a key needs a role other than None")
 	}
+	grant := Principal{Role: role, Permissions: joinPermissions(permissions)}.Grant()
+	if _, _, err := ParseGrant(grant); err != nil {
+		return "", "", err
+	}
 	var secret [32]byte
 	_, _ = rand.Read(secret[:]) // never fails, as documented
 	key = keyPrefix + base64.RawURLEncoding.EncodeToString(secret[:])
 	sum := sha256.Sum256([]byte(key))
-	return key, fmt.Sprintf("%s %s %s%s", name, role, hashPrefix, hex.EncodeToString(sum[:])), nil
+	return key, fmt.Sprintf("%s %s %s%s", name, grant, hashPrefix, hex.EncodeToString(sum[:])), nil
 }
 
 // checkName rejects names that cannot be written in a key file.
@@ -58,8 +62,8 @@ type keyring struct {
 //	NAME ROLE sha256:HEX
 //	NAME ROLE cert:COMMON-NAME-OR-SAN
 //
-// A name may appear on several lines, which allows key rotation. The error lists every invalid
-// line.
+// Permissions may follow ROLE; see ParseGrant. A name may appear on several lines,
+// which allows key rotation. The error lists every invalid line.
 func parseKeys(contents [][]byte) (*keyring, error) {
 	ring := &keyring{keys: map[[sha256.Size]byte]Principal{}, certificates: map[string]Principal{}}
 	var errs []error
@@ -89,11 +93,11 @@ func (k *keyring) add(words []string) error {
 	if err := checkName(words[0]); err != nil {
 		return err
 	}
-	role, err := ParseRole(words[1])
+	role, permissions, err := ParseGrant(words[1])
 	if err != nil {
 		return err
 	}
-	p := Principal{Name: words[0], Role: role}
+	p := Principal{Name: words[0], Role: role, Permissions: permissions}
 	switch what := words[2]; {
 	case strings.HasPrefix(what, hashPrefix):
 		p.Kind = KindKey

@@ -34,6 +34,8 @@ type Principal struct {
 	// "ISSUER|SUBJECT", where ISSUER is Issuer.Name.
 	Name string `json:"name"`
 	Role Role   `json:"role"`
+	// Permissions has the names of the permissions of staff, joined by "+", as in "ban+refund". See HasPermission.
+	Permissions string `json:"permissions,omitempty"`
 	// Tenant is empty if the principal has no tenant. For a JWT, it is "ISSUER|VALUE", with the value of
 	// Issuer.TenantClaim.
 	Tenant string `json:"tenant,omitempty"`
@@ -62,8 +64,8 @@ func (p Principal) Caller() txn.Caller {
 	return txn.Caller{ID: p.ID(), Name: p.Name, Tenant: p.Tenant, EndUser: p.EndUser()}
 }
 
-// String returns the principal's ID and role.
-func (p Principal) String() string { return p.ID() + " (" + p.Role.String() + ")" }
+// String returns the principal's ID, role and permissions.
+func (p Principal) String() string { return p.ID() + " (" + p.Grant() + ")" }
 
 type principalInContext struct{}
 
@@ -74,7 +76,7 @@ func WithPrincipal(ctx context.Context, p Principal) context.Context {
 }
 
 // PrincipalFrom returns the principal of the current request. It returns false if the edge does not
-// authenticate callers. In development mode, a caller without credentials is an Admin without a name.
+// authenticate callers. In development mode, a caller with the development key is an Admin without a name.
 func PrincipalFrom(ctx context.Context) (Principal, bool) {
 	p, ok := ctx.Value(principalInContext{}).(Principal)
 	return p, ok

@@ -5,7 +5,7 @@ const Domain = "rocketcycle"
 
 // Reasons for rejecting a request. The request had no effect.
 const (
-	Role         = "ROLE_REQUIRED"       // the caller's role is too low
+	Role         = "ROLE_REQUIRED"       // the caller's role is too low, or it lacks a permission
 	Internal     = "INTERNAL_METHOD"     // the method is marked internal
 	Origin       = "FOREIGN_ORIGIN"      // the Origin or Host header is not allowed
 	TooLarge     = "REQUEST_TOO_LARGE"   // the request or its response exceeds a size limit; do not retry

@@ -194,8 +194,8 @@ func (i *Identity) recognize(r *RequestCtx, previous *Client) *Client {
 	return nil
 }
 
-// authorize rejects an end user unless the method is open to end users, and a member of staff whose role is too low
-// for the method.
+// authorize rejects an end user unless the method is open to end users, and a member of staff who lacks the
+// method's role or permission.
 func (i *Identity) authorize(m *Method, c *Client) *status.Status {
 	if i.Authenticator == nil {
 		return nil
@@ -220,12 +220,16 @@ func (i *Identity) authorize(m *Method, c *Client) *status.Status {
 		return rpcstatus.New(codes.PermissionDenied, errreason.Role,
 			map[string]string{"required": m.Role.String(), "role": p.Role.String()},
 			"%s requires the role %s; %s has the role %s", m.Name[1:], m.Role, p.ID(), p.Role)
+	case m.Permission != "" && !p.EndUser() && !p.HasPermission(m.Permission):
+		return rpcstatus.New(codes.PermissionDenied, errreason.Role,
+			map[string]string{"required": m.Role.String(), "role": p.Role.String(), "permission": m.Permission},
+			"%s requires the permission %s; %s has only %s", m.Name[1:], m.Permission, p.ID(), p.Grant())
 	}
 	return nil
 }
 
 // WhileValid returns a context that is canceled when the caller's credentials expire, are revoked, or come to
-// identify another principal, role or tenant. CredentialsError then returns the cause.
+// identify another principal, role, permission or tenant. CredentialsError then returns the cause.
 func (i *Identity) WhileValid(ctx context.Context) (_ context.Context, stop func()) {
 	presented, ok := ctx.Value(credentialsKey{}).(auth.Credentials)
 	was, _ := auth.PrincipalFrom(ctx)
@@ -245,7 +249,7 @@ func (i *Identity) WhileValid(ctx context.Context) (_ context.Context, stop func
 		switch {
 		case ctx.Err() != nil:
 		case txn.CodeOf(err) == errcode.Unavailable, // the authenticator cannot tell
-			err == nil && is.ID() == was.ID() && is.Role == was.Role && is.Tenant == was.Tenant:
+			err == nil && is.ID() == was.ID() && is.Grant() == was.Grant() && is.Tenant == was.Tenant:
 			recheck.Reset(interval)
 		default:
 			cancel(ErrCredentialsChanged)

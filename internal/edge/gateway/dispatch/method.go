@@ -42,6 +42,7 @@ type Method struct {
 	Info          *grpc.StreamServerInfo
 	Input, Output protoreflect.MessageType
 	Role          auth.Role // minimum role of a caller that is not an end user
+	Permission    string    // which such a caller needs too, or ""
 	EndUsers      bool      // end users may call it
 	Anonymous     bool      // so may anonymous users
 	appliesRules  bool      // it is a method of the platform, which applies the visibility rules itself
@@ -140,7 +141,7 @@ func NewMethod(d protoreflect.MethodDescriptor) (*Method, error) {
 	options := optionsOf(d)
 	m := &Method{
 		Name: "/" + string(d.Parent().FullName()) + "/" + string(d.Name()), ShortName: string(d.Name()), Role: roleOf(d),
-		EndUsers: access.OpenToEndUsers(options), Anonymous: options.GetAnonymous(),
+		EndUsers: access.OpenToEndUsers(options), Anonymous: options.GetAnonymous(), Permission: options.GetPermission(),
 		appliesRules: slices.Contains(platformPackages, d.ParentFile().Package()),
 		Internal:     options.GetInternal(), ReadOnly: httprule.IsReadOnly(d), Subscription: options.GetSubscription(),
 		Input: messageType(d.Input()), Output: messageType(d.Output()), Rules: httprule.All(d), Mask: httprule.MaskOf(d),
@@ -198,7 +199,7 @@ func roleOf(m protoreflect.MethodDescriptor) auth.Role {
 	case edgev1.Role_ROLE_ADMIN:
 		return auth.Admin
 	case edgev1.Role_ROLE_UNSPECIFIED:
-		if httprule.IsSafe(m) {
+		if httprule.IsSafe(m) || optionsOf(m).GetPermission() != "" { // the permission is all that its holder needs
 			return auth.Viewer
 		}
 		return auth.Submitter

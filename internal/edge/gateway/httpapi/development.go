@@ -57,7 +57,7 @@ func (g *Handler) serveToken(w http.ResponseWriter, r *http.Request, issuer *dev
 	}
 	p, token := auth.Principal{Name: in.User, Tenant: in.Tenant}, ""
 	if in.Role != "" {
-		p.Role, err = auth.ParseRole(in.Role)
+		p.Role, p.Permissions, err = auth.ParseGrant(in.Role)
 	}
 	if err == nil {
 		token, err = issuer.Token(p)

@@ -94,8 +94,10 @@ type MethodOptions struct {
 	// and has no default deadline. When the edge stops, the stream ends with the reason RECONNECT.
 	Subscription bool `protobuf:"varint,2,opt,name=subscription,proto3" json:"subscription,omitempty"`
 	// The lowest staff role that may call the method. Default: VIEWER if the method has idempotency_level =
-	// NO_SIDE_EFFECTS or only GET bindings, and SUBMITTER otherwise.
+	// NO_SIDE_EFFECTS, only GET bindings or a `permission`, and SUBMITTER otherwise.
 	Role Role `protobuf:"varint,3,opt,name=role,proto3,enum=rkcy.edge.v1.Role" json:"role,omitempty"`
+	// A permission that staff need besides their role, such as "refund". An admin has all permissions.
+	Permission string `protobuf:"bytes,12,opt,name=permission,proto3" json:"permission,omitempty"`
 	// Example request in JSON, for the OpenAPI document.
 	RequestExample string `protobuf:"bytes,4,opt,name=request_example,json=requestExample,proto3" json:"request_example,omitempty"`
 	// Example response in JSON, for the OpenAPI document.
@@ -164,6 +166,13 @@ func (x *MethodOptions) GetRole() Role {
 		return x.Role
 	}
 	return Role_ROLE_UNSPECIFIED
+}
+
+func (x *MethodOptions) GetPermission() string {
+	if x != nil {
+		return x.Permission
+	}
+	return ""
 }
 
 func (x *MethodOptions) GetRequestExample() string {
@@ -482,11 +491,14 @@ var File_rkcy_edge_v1_options_proto protoreflect.FileDescriptor
 
 const file_rkcy_edge_v1_options_proto_rawDesc = "" +
 	"\n" +
-	"\x1arkcy/edge/v1/options.proto\x12\frkcy.edge.v1\x1a google/protobuf/descriptor.proto\"\xf3\x02\n" +
+	"\x1arkcy/edge/v1/options.proto\x12\frkcy.edge.v1\x1a google/protobuf/descriptor.proto\"\x93\x03\n" +
 	"\rMethodOptions\x12\x1a\n" +
 	"\binternal\x18\x01 \x01(\bR\binternal\x12\"\n" +
 	"\fsubscription\x18\x02 \x01(\bR\fsubscription\x12&\n" +
-	"\x04role\x18\x03 \x01(\x0e2\x12.rkcy.edge.v1.RoleR\x04role\x12'\n" +
+	"\x04role\x18\x03 \x01(\x0e2\x12.rkcy.edge.v1.RoleR\x04role\x12\x1e\n" +
+	"\n" +
+	"permission\x18\f \x01(\tR\n" +
+	"permission\x12'\n" +
 	"\x0frequest_example\x18\x04 \x01(\tR\x0erequestExample\x12)\n" +
 	"\x10response_example\x18\x05 \x01(\tR\x0fresponseExample\x12?\n" +
 	"\rhttp_response\x18\n" +

@@ -1238,7 +1238,8 @@ type Issuer struct {
 	// Dotted path of the claim that contains the role. It defaults to `role` if `roles` is set. A token without a
 	// role identifies an end user. If you omit both settings, every token identifies an end user.
 	RoleClaim *string `protobuf:"bytes,5,opt,name=role_claim,json=roleClaim" json:"role_claim,omitempty"`
-	// Maps values of the role claim to roles. Other values grant no role. `role_claim` requires it.
+	// Maps values of the role claim to roles, which permissions may follow, as in `viewer+refund`. Other values grant no
+	// role. `role_claim` requires it.
 	Roles map[string]string `protobuf:"bytes,6,rep,name=roles" json:"roles,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The claim that contains the tenant. All callers of a tenant share its limits in `edge.callers`.
 	TenantClaim   *string `protobuf:"bytes,7,opt,name=tenant_claim,json=tenantClaim" json:"tenant_claim,omitempty"`
@@ -1859,15 +1860,15 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\tclient_ca\x18\x03 \x01(\tR\bclientCa\"N\n" +
 	"\x04Auth\x12\x12\n" +
 	"\x04keys\x18\x01 \x01(\tR\x04keys\x122\n" +
-	"\aissuers\x18\x02 \x03(\v2\x18.rkcy.platform.v1.IssuerR\aissuers\"\xfa\x02\n" +
+	"\aissuers\x18\x02 \x03(\v2\x18.rkcy.platform.v1.IssuerR\aissuers\"\xec\x03\n" +
 	"\x06Issuer\x12K\n" +
 	"\x03url\x18\x01 \x01(\tB9\xf2\x86\x195\b\x012\x03\\S+:,the issuer's URL, such as https://id.exampleR\x03url\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
 	"\baudience\x18\x03 \x01(\tR\baudience\x12\x12\n" +
 	"\x04jwks\x18\x04 \x01(\tR\x04jwks\x12\x1d\n" +
 	"\n" +
-	"role_claim\x18\x05 \x01(\tR\troleClaim\x12c\n" +
-	"\x05roles\x18\x06 \x03(\v2#.rkcy.platform.v1.Issuer.RolesEntryB(\xf2\x86\x19$*\x06viewer*\tsubmitter*\boperator*\x05adminR\x05roles\x12!\n" +
+	"role_claim\x18\x05 \x01(\tR\troleClaim\x12\xd4\x01\n" +
+	"\x05roles\x18\x06 \x03(\v2#.rkcy.platform.v1.Issuer.RolesEntryB\x98\x01\xf2\x86\x19\x93\x012<(viewer|submitter|operator|admin)(\\+[a-z][a-z0-9_.-]{0,62})*:Sviewer, submitter, operator or admin, and then any permissions, as in viewer+refundR\x05roles\x12!\n" +
 	"\ftenant_claim\x18\a \x01(\tR\vtenantClaim\x1a8\n" +
 	"\n" +
 	"RolesEntry\x12\x10\n" +
