@@ -21,16 +21,21 @@ import (
 // development tokens, and makes a caller an admin.
 const devKeyFile = "dev.key"
 
-// develop configures the edge of an embedded run whose data is in dir: it accepts development
-// tokens and serves the admin API. It does nothing if the edge authenticates its callers, or listens
+// canDevelop reports whether a platform file allows development mode: its edge neither authenticates its callers nor listens
 // beyond loopback.
-func (f *runFlags) develop(cfg *platformfile.Config, dir string) {
+func canDevelop(cfg platformfile.Config) bool {
 	e := cfg.GetEdge()
-	if cfg.Authenticates() || !node.OnLoopback(e.GetHttp()) || !node.OnLoopback(e.GetGrpc()) {
+	return !cfg.Authenticates() && node.OnLoopback(e.GetHttp()) && node.OnLoopback(e.GetGrpc())
+}
+
+// develop configures the edge of an embedded run whose data is in dir: it accepts development
+// tokens and serves the admin API. It does nothing unless canDevelop.
+func (f *runFlags) develop(cfg *platformfile.Config, dir string) {
+	if !canDevelop(*cfg) {
 		return
 	}
 	f.devKey = cmp.Or(f.devKey, filepath.Join(dir, devKeyFile))
-	if e.AdminApi == nil {
+	if e := cfg.GetEdge(); e.AdminApi == nil {
 		e.AdminApi = new(true)
 	}
 }

@@ -119,8 +119,7 @@ accepted and then exits. On the second, it exits immediately.`,
 			if err != nil {
 				return err
 			}
-			byDefault := app.UnauthenticatedOnLoopback && !cmd.Flags().Changed(unauthenticatedFlag)
-			f.waivers.unauthenticatedOnLoopback = f.embedded || f.roles.parentServers || byDefault
+			f.waivers.unauthenticatedOnLoopback = app.UnauthenticatedOnLoopback && !cmd.Flags().Changed(unauthenticatedFlag)
 			ctx, stop := context.WithCancel(cmd.Context())
 			defer stop()
 			if f.roles.untilStdinEnds {

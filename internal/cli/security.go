@@ -112,7 +112,7 @@ const (
 // written for development is built into the program that runs in production.
 type waivers struct {
 	plaintext, unauthenticated bool
-	// unauthenticatedOnLoopback is implied by an embedded run, or by the application's default.
+	// unauthenticatedOnLoopback is the application's default.
 	unauthenticatedOnLoopback bool
 }
 
@@ -167,6 +167,8 @@ func (f *runFlags) checkAuthenticated(cfg node.Config) error {
 		return nil
 	case len(public) > 0:
 		return usagef("other machines can reach %s, and %s", strings.Join(public, " and "), remedy)
+	case (f.embedded || f.roles.parentServers) && canDevelop(cfg.Platform): // the development key then protects the listeners
+		return nil
 	case !f.waivers.unauthenticatedOnLoopback:
 		return usagef("%s", remedy)
 	}

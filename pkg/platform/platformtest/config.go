@@ -40,7 +40,7 @@ type Config struct {
 	// Configs holds the initial instances of the config Concerns, by Concern name.
 	Configs map[string][]proto.Message
 	// RequireCredentials makes the edges reject requests without a token from Platform.Token. By default, such
-	// requests have the admin role, as with "run --embedded".
+	// requests have the admin role.
 	RequireCredentials bool
 	// Clock, if set, replaces real time for transactions and schedules.
 	Clock *Clock

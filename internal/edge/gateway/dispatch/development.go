@@ -104,7 +104,7 @@ func (c *development) logConcealed(ctx context.Context, m *Method) context.Conte
 }
 
 func (c *development) warnOfMode(kind, name, remedy string) {
-	c.warnings.Once("a request without credentials works only in development mode, and would fail with UNAUTHENTICATED (401)",
+	c.warnings.Once("a request without a token works only in development mode, and would fail with UNAUTHENTICATED (401)",
 		kind, name, "remedy", remedy)
 }
 

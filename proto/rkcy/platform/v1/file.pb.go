@@ -890,8 +890,8 @@ type Edge struct {
 	TrustedProxies []string `protobuf:"bytes,8,rep,name=trusted_proxies,json=trustedProxies" json:"trusted_proxies,omitempty"`
 	// Enables TLS for the edge and the portal.
 	Tls *Tls `protobuf:"bytes,11,opt,name=tls" json:"tls,omitempty"`
-	// Authenticates the callers of the edge and the portal. Without `keys` or `issuers`, every caller
-	// has full access.
+	// Authenticates the callers of the edge and the portal. Without `keys` or `issuers`, they start only in
+	// development mode, with the application's own tokens, or if you waive authentication.
 	Auth *Auth `protobuf:"bytes,12,opt,name=auth" json:"auth,omitempty"`
 	// Per-caller limits. Edges use the published values, not their local file.
 	Callers []*CallerLimit `protobuf:"bytes,14,rep,name=callers" json:"callers,omitempty"`
