@@ -40,7 +40,7 @@ async function send(method, path, { query, body, signal, timeout, reveal } = {})
   if (body !== undefined) headers['Content-Type'] = 'application/json';
   let res;
   try {
-    res = await fetch(address(path, query), { method, headers, signal, body: body === undefined ? undefined : JSON.stringify(body), credentials: 'omit', redirect: 'error' });
+    res = await fetch(address(path, query), { method, headers, signal, body: body === undefined ? undefined : JSON.stringify(body), credentials: 'same-origin', redirect: 'error' });
   } catch (err) {
     if (err.name === 'AbortError') throw err;
     throw new ApiError(0, { message: 'The portal cannot be reached. It may have stopped, or the network is down.' });
