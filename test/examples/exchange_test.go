@@ -55,7 +55,7 @@ func TestBrowserTradesOnExchange(t *testing.T) {
 		p.until("the meters", `return ["#rate", "#latency"].every((id) => parseFloat(document.querySelector(id).textContent) > 0)`)
 		p.until("the page fits", `return document.documentElement.scrollWidth <= innerWidth`)
 	}
-	// Only an edge with authentication has anonymous users. In development mode, a client without a token is an admin.
+	// Only an edge with authentication has anonymous users. At the first one, a client without a token is an admin.
 	keys := filepath.Join(t.TempDir(), "keys")
 	_, line, err := auth.NewKey("staff", auth.Submitter)
 	if err == nil {

@@ -38,9 +38,11 @@ func Command() *cobra.Command {
 		local, _ := cli.LocalRun("exchange")
 		addr := cmp.Or(*edge, local.GRPC, cli.DefaultGRPCAddr)
 		// The retries outlast the first start of the platform, which downloads PostgreSQL.
-		conn, err := client.New(client.Config{
-			Addrs: []string{addr}, Token: func() (string, error) { return keyFor(addr) }, Timeout: 10 * time.Minute, Attempts: 200,
-		})
+		cfg := client.Config{Addrs: []string{addr}, APIKey: local.KeyFor(addr), Timeout: 10 * time.Minute, Attempts: 200}
+		if *edge == "" && cfg.APIKey == "" { // "make exchange" starts the bots before the platform
+			cfg.Token = func() (string, error) { return keyFor(addr) }
+		}
+		conn, err := client.New(cfg)
 		if err != nil {
 			return err
 		}
@@ -53,7 +55,7 @@ func Command() *cobra.Command {
 	return cmd
 }
 
-// keyFor returns the development key for an edge. The bots start together with the platform, so they ask before each attempt.
+// keyFor returns the development key for an edge, or an error if it is too early to tell.
 func keyFor(addr string) (string, error) {
 	local, running := cli.LocalRun("exchange")
 	if running && local.GRPC == "" {
