@@ -37,6 +37,8 @@ type networkWorkload struct {
 	// Direct is the URL of an edge that suffers no faults, and Ports are those of the edges that do.
 	Direct string `json:"direct"`
 	Ports  []int  `json:"ports"`
+	// Key is the development key of the edge at Direct.
+	Key string `json:"key"`
 	// Killer is the URL that kills the edge whose index is in the path, and returns the port of its replacement.
 	Killer string `json:"killer"`
 }
@@ -106,7 +108,7 @@ func (f *fleet) runWorkload(t *testing.T, script string, w networkWorkload) (str
 		}
 	}))
 	t.Cleanup(killer.Close)
-	w.Direct, w.Killer = "http://"+f.core.Addresses.HTTP, killer.URL
+	w.Direct, w.Key, w.Killer = "http://"+f.core.Addresses.HTTP, f.core.Addresses.APIKey, killer.URL
 	argument, err := json.Marshal(w)
 	if err != nil {
 		t.Fatal(err)
@@ -168,8 +170,8 @@ func TestBrowserEditsOffline(t *testing.T) {
 	p.until("all edits are saved and shown", "return record.synced === 3")
 	p.await("#status", "Online, 0 waiting")
 	// React needs a moment to drop the optimistic rows, which is when a flicker would come. A later change marks its end.
-	p.eval(`fetch("/v1/characters", {method: "POST", headers: {"content-type": "application/json"},
-		body: JSON.stringify({player_id: "p1", fullname: "Vidar"})}); ""`)
+	p.eval(fmt.Sprintf(`fetch("/v1/characters", {method: "POST", headers: {"content-type": "application/json", "x-api-key": %q},
+		body: JSON.stringify({player_id: "p1", fullname: "Vidar"})}); ""`, f.core.Addresses.APIKey))
 	p.await(".member", "Brock", "Thora the Bold", "Ulla", "Vidar")
 	const want = "Brock | Brock, Thora | Brock, Thora the Bold | Brock, Thora the Bold, Ulla | Brock, Thora the Bold, Ulla, Vidar"
 	if got := p.eval(`record.shown.join(" | ")`); got != want {

@@ -301,7 +301,7 @@ func (s *bankSite) useSecondProject() {
 	visit(b, linkPattern(url, "confirm").FindString(other.dev.Await("#confirm=")))
 	b.Submit("#confirm")
 	b.Await("#user", "carol@example.com")
-	b.Check(chromedp.Do(b.Ctx, chromedp.Click(`footer a[href*="portal"]`)))
+	b.Eval(`document.querySelector("footer a[href*=portal]").click(); ""`) // the link moves while the page loads its list
 	b.Await("body", "Overview")
 	if at := b.Eval("location.origin"); !strings.Contains(started, "portal="+at) {
 		s.t.Errorf("the link leads to %s, but the program has printed %s", at, started)

@@ -12,7 +12,7 @@ import { Proxy } from "./proxy.js";
 /** The test's type networkWorkload describes these fields. */
 const options = JSON.parse(process.argv[2]!) as {
   name: string; seed: string; cycles: number; idleMs?: number; webSocket: boolean; without: string;
-  direct: string; ports: number[]; killer: string;
+  direct: string; key: string; ports: number[]; killer: string;
 };
 Object.assign(globalThis, { WebSocket });
 
@@ -36,7 +36,7 @@ const writer = new EdgeClient({
   interceptors: without === "keys" ? [(next) => (request) => (request.header.delete("idempotency-key"), next(request))] : [],
 });
 const watcher = new EdgeClient(without === "silence" ? { ...config, idleMs: 600_000 } : config);
-const direct = new EdgeClient({ urls: [options.direct], timeoutMs: 120_000 }).service(RpgService);
+const direct = new EdgeClient({ urls: [options.direct], token: options.key, timeoutMs: 120_000 }).service(RpgService);
 
 /** Screen is a live list and a live query of the player's characters. */
 class Screen {
