@@ -158,7 +158,8 @@ func TestVisitorOfADevelopmentRunIsNotStaff(t *testing.T) {
 			{[]string{"Authorization", "Bearer " + at.APIKey}, "200 "},
 			{[]string{"Cookie", cookie}, "200 "},
 		} {
-			if got := request(t, call[0], call[1], call[2], c.header...); !strings.HasPrefix(got, c.want) || strings.Contains(got, at.APIKey) {
+			got := request(t, call[0], call[1], call[2], c.header...)
+			if !strings.HasPrefix(got, c.want) || strings.Contains(got, at.APIKey) {
 				t.Errorf("%v with %v: %.300s; want %s", call, c.header, got, c.want)
 			}
 		}

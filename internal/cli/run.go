@@ -510,7 +510,7 @@ func readyLine(role string, at Addresses) string {
 // writeReady writes a ready file atomically, so that readers never see part of it. Only the owner
 // can read the file, because it contains the database password and the development key.
 func writeReady(file string, at Addresses) error {
-	raw, err := json.MarshalIndent(at, "", "  ")
+	raw, err := json.MarshalIndent(at, "", "  ") //nolint:gosec // the file is for those who need the key
 	if err != nil {
 		return err
 	}

@@ -151,7 +151,8 @@ func (i *Issuer) Authenticate(_ context.Context, c auth.Credentials) (auth.Princ
 	case n == 0:
 		return reject("credentials are missing; give a token, as \"authorization: Bearer TOKEN\"")
 	case n > 1 || len(c.APIKey) > 0:
-		return reject("this edge accepts no credentials other than one development token or its own dev.key; other API keys require edge.auth.keys")
+		return reject("this edge accepts no credentials other than one development token or its own dev.key; " +
+			"other API keys require edge.auth.keys")
 	}
 	token, ok := bearerToken(c.Authorization[0])
 	if !ok {

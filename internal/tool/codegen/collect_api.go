@@ -136,7 +136,7 @@ func (c *collector) rpc(m *protogen.Method) *rpcModel {
 			c.errorf(m.Desc, "%s", err)
 		}
 		if r.internal || access.OpenToEndUsers(edge) {
-			c.errorf(m.Desc, "a permission restricts only staff who call the rpc; remove it, or \"internal\", \"end_users\" and \"anonymous\"")
+			c.errorf(m.Desc, `a permission restricts only staff who call the rpc; remove it, or "internal", "end_users" and "anonymous"`)
 		}
 	}
 	switch {

@@ -14,7 +14,8 @@ func TestGrantIsARoleAndPermissions(t *testing.T) {
 		"refund": "", "+refund": "", "none+refund": "", "viewer+": "", "viewer+Refund": "", "viewer +refund": "", "viewer+a b": "",
 	} {
 		role, permissions, err := auth.ParseGrant(text)
-		if got := (auth.Principal{Role: role, Permissions: permissions}).Grant(); (err != nil) != (want == "") || err == nil && got != want {
+		got := auth.Principal{Role: role, Permissions: permissions}.Grant()
+		if (err != nil) != (want == "") || err == nil && got != want {
 			t.Errorf("%q: got %q, %v; want %q", text, got, err, want)
 		}
 	}
