@@ -4,6 +4,8 @@ import (
 	"context"
 	"io"
 	"log/slog"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -213,5 +215,22 @@ func TestReadyFileHasNoCommaAfterThePID(t *testing.T) {
 	}
 	if text, err := os.ReadFile(file); err != nil || !strings.Contains(string(text), "\"pid\": 42\n") {
 		t.Errorf("the file has %s (%v)", text, err)
+	}
+}
+
+func TestPageServerIsNotAskedForTheDataDirectory(t *testing.T) {
+	vite := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	defer vite.Close()
+	frontend := devFrontend(vite.Listener.Addr().String(), ".game")
+	for path, want := range map[string]int{
+		"/src/App.tsx":                   http.StatusOK,
+		"/@fs/game/.game/dev.key":        http.StatusNotFound,
+		"/@fs/game/%2EGame/servers.json": http.StatusNotFound,
+	} {
+		response := httptest.NewRecorder()
+		frontend.ServeHTTP(response, httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, nil))
+		if response.Code != want {
+			t.Errorf("%s: status %d, want %d", path, response.Code, want)
+		}
 	}
 }

@@ -72,6 +72,9 @@ func Link(origin, key string) string {
 // OpenLink answers r if it is for a Link, and reports whether it is. It exchanges the key for a cookie, and redirects to the same
 // page without the key, so that no page, handler or log sees that.
 func (i *Issuer) OpenLink(w http.ResponseWriter, r *http.Request) bool {
+	if r.URL.RawQuery == "" { // as in most requests, for which Query would still allocate
+		return false
+	}
 	query := r.URL.Query()
 	if !query.Has(linkParameter) {
 		return false
