@@ -35,11 +35,10 @@ so you can revoke a key by removing its line.`,
 			if len(args) != 1 {
 				return usagef("the name of the key's owner is required: %s NAME --role ROLE", cmd.CommandPath())
 			}
-			r, permissions, err := auth.ParseGrant(role)
-			if err != nil {
+			if _, _, err := auth.ParseGrant(role); err != nil {
 				return usagef("--role: %w", err)
 			}
-			key, line, err := auth.NewKey(args[0], r, permissions)
+			key, line, err := auth.NewKeyWithGrant(args[0], role)
 			if err != nil {
 				return usagef("%w", err)
 			}

@@ -24,14 +24,18 @@ const (
 
 // NewKey generates an API key and the key file line that authorizes it. The line contains only a
 // SHA-256 hash of the key, which is sufficient because the key has 256 random bits.
-func NewKey(name string, role Role, permissions ...string) (key, line string, err error) {
-	if err := checkName(name); err != nil {
-		return "", "", err
-	}
+func NewKey(name string, role Role) (key, line string, err error) {
 	if role == None {
 		return "", "", errors.New("a key needs a role other than None")
 	}
-	grant := Principal{Role: role, Permissions: joinPermissions(permissions)}.Grant()
+	return NewKeyWithGrant(name, role.String())
+}
+
+// NewKeyWithGrant is like NewKey for a role that permissions may follow, such as "viewer+refund".
+func NewKeyWithGrant(name, grant string) (key, line string, err error) {
+	if err := checkName(name); err != nil {
+		return "", "", err
+	}
 	if _, _, err := ParseGrant(grant); err != nil {
 		return "", "", err
 	}

@@ -37,7 +37,7 @@ func TestWhoHasAPermission(t *testing.T) {
 }
 
 func TestKeyGrantsPermissions(t *testing.T) {
-	key, line, err := auth.NewKey("sam", auth.Viewer, "refund", "ban")
+	key, line, err := auth.NewKeyWithGrant("sam", "viewer+refund+ban")
 	file := filepath.Join(t.TempDir(), "keys")
 	if err == nil {
 		err = os.WriteFile(file, []byte(line), 0o600)
@@ -53,7 +53,7 @@ func TestKeyGrantsPermissions(t *testing.T) {
 	if p, err := a.Authenticate(t.Context(), auth.Credentials{APIKey: []string{key}}); err != nil || p.Grant() != "viewer+ban+refund" {
 		t.Errorf("got %v, %v", p, err)
 	}
-	if _, _, err := auth.NewKey("sam", auth.Viewer, "x\nmallory admin"); err == nil {
+	if _, _, err := auth.NewKeyWithGrant("sam", "viewer+x\nmallory admin"); err == nil {
 		t.Error("a permission can add a line to the key file")
 	}
 }
