@@ -48,6 +48,9 @@ func (a Account) charge(cost, limit time.Duration) time.Duration {
 // hangs in an outage does not lock its caller out.
 func (a Account) Charge(cost time.Duration) { a.charge(cost, window) }
 
+// ChargeSince charges for the time since began.
+func (a Account) ChargeSince(began time.Time) { a.Charge(time.Since(began)) }
+
 // Rate returns what the caller earns per second, or 0 if it has no limit.
 func (a Account) Rate() time.Duration {
 	if a.ledger == nil {

@@ -72,7 +72,10 @@ func KeyParts(md protoreflect.MessageDescriptor) (parts []Path) {
 // them has that name.
 func PathsOf(md protoreflect.MessageDescriptor, path string) ([]Path, error) {
 	p, err := PathOf(md, path)
-	if parts := KeyParts(md); err != nil && len(parts) > 0 && string(parts[0].Field.Name()) == protoPath(md, path) {
+	if err == nil {
+		return []Path{p}, nil
+	}
+	if parts := KeyParts(md); len(parts) > 0 && string(parts[0].Field.Name()) == protoPath(md, path) {
 		return parts, nil
 	}
 	return []Path{p}, err

@@ -122,7 +122,9 @@ func (h *Hub) Subscribe(ctx context.Context, in *edgev1.SubscribeListRequest, ou
 // follow sends the updates of a list until it fails. A subscriber that falls behind skips to the latest state.
 func (h *Hub) follow(ctx context.Context, in *edgev1.SubscribeListRequest, caller txn.Caller, out Client) error {
 	concern, rules := in.GetConcern(), h.cfg.Rules
+	began := time.Now()
 	selection, err := h.cfg.Database.Selection(concern, in.GetFilter(), in.GetOrderBy(), rules, caller)
+	budget.From(ctx).ChargeSince(began)
 	if err != nil {
 		return err
 	}

@@ -3,10 +3,12 @@ package memberships
 import (
 	"context"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -21,7 +23,9 @@ func (c *Cache) ResolveList(ctx context.Context, rule *access.Rule, filter strin
 	if !caller.EndUser || rule.Members == nil {
 		return caller, nil
 	}
+	began := time.Now()
 	condition, err := pgtype.ParseFilter(rule.TenantColumn.Field.ContainingMessage(), filter)
+	budget.From(ctx).ChargeSince(began)
 	if err != nil {
 		return caller, errFilter(errcode.InvalidArgument, "%w", err)
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 )
 
@@ -23,5 +24,15 @@ func TestCanceledQueryIsCharged(t *testing.T) {
 	})
 	if err == nil || ann.Used() < 10 {
 		t.Errorf("the query ended with %v, and used %d%% of the budget", err, ann.Used())
+	}
+}
+
+func TestFilterOfAnAbandonedListIsCharged(t *testing.T) {
+	target := listable(t, storagetest.Put(storagetest.NewKind().Thing("a", nil), 1))
+	ctx, total := budget.WithTab(t.Context())
+	ctx, cancel := context.WithCancel(ctx)
+	cancel()
+	if _, err := target.List(ctx, pglist.Request{Concern: "thing", Filter: `id = "a"`}); err == nil || total() == 0 {
+		t.Errorf("the list ended with %v, and cost %v", err, total())
 	}
 }

@@ -239,7 +239,7 @@ func (f *filter) begins(at field, prefix string, not bool) string {
 		like = "NOT LIKE"
 	}
 	f.others = append(f.others, at)
-	pattern := strings.NewReplacer(`\`, `\\`, `%`, `\%`, `_`, `\_`).Replace(prefix) + "%"
+	pattern := likeEscaper.Replace(prefix) + "%"
 	return fmt.Sprintf("%s %s %s", sql, like, f.arg(pattern, pgtype.Text))
 }
 
@@ -291,3 +291,5 @@ func parameter(args *[]any, text, typ string) string {
 	}
 	return fmt.Sprintf("$%d::text::%s", len(*args), pgtable.CastType(typ))
 }
+
+var likeEscaper = strings.NewReplacer(`\`, `\\`, `%`, `\%`, `_`, `\_`)

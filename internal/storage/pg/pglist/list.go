@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
@@ -83,7 +84,9 @@ func (l *Lister) List(ctx context.Context, in Request) (*Page, error) {
 			return nil, listError(in, err)
 		}
 	}
+	began := time.Now()
 	q, err := Compile(tbl, in)
+	budget.From(ctx).ChargeSince(began) // a long filter takes milliseconds, and its request may never get a connection
 	if err != nil {
 		return nil, err
 	}
