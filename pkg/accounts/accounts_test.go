@@ -406,7 +406,7 @@ func testCorrectLoginsNeverCount(t *testing.T, f fixture) {
 }
 
 func TestSecretCannotBeVisibleToEndUsers(t *testing.T) {
-	for _, v := range []*rkcyv1.Visibility{{Public: true}, {Owner: []string{"id"}, Private: []string{"password_hash"}}} {
+	for _, v := range []*rkcyv1.Visibility{{Public: true}, {Owner: []string{"id"}, Shows: new("")}} {
 		_, err := access.Parse(new(pb.UserAccount).ProtoReflect().Descriptor(), v)
 		if err == nil || !strings.Contains(err.Error(), "secret") {
 			t.Errorf("%v: %v", v, err)

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/realm"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -193,6 +194,7 @@ func TestEndUserScansOnlyVisibleLists(t *testing.T) {
 	of := func(owner *string) body {
 		return func(tx txn.Tx) (any, error) { return indexed.Tickets(tx).AsCaller().ByOwner(owner).Keys().Get() }
 	}
+	allBut := func(field string) *string { return testkit.AllBut(&indexed.Ticket{}, field) }
 	for name, c := range map[string]struct {
 		rule   *rule
 		caller string
@@ -200,18 +202,18 @@ func TestEndUserScansOnlyVisibleLists(t *testing.T) {
 		want   string
 	}{
 		"no rule":       {nil, "ann", of(new("ann")), denied},
-		"public":        {&rule{Public: true, Private: []string{"tag"}}, "ann", queue, "2"},
-		"private order": {&rule{Public: true, Private: []string{"score"}}, "ann", queue, denied},
-		"private by": {&rule{Public: true, Owner: []string{"owner"}, Private: []string{"owner"}}, "bob",
+		"public":        {&rule{Public: true, Shows: allBut("tag")}, "ann", queue, "2"},
+		"private order": {&rule{Public: true, Shows: allBut("score")}, "ann", queue, denied},
+		"private by": {&rule{Public: true, Owner: []string{"owner"}, Shows: allBut("owner")}, "bob",
 			of(new("ann")), denied},
-		"own list, private order": {&rule{Owner: []string{"owner"}, Private: []string{"tag"}}, "ann", of(new("ann")), "[a]"},
+		"own list, private order": {&rule{Owner: []string{"owner"}, Shows: allBut("tag")}, "ann", of(new("ann")), "[a]"},
 		"list of another owner":   {&rule{Owner: []string{"owner"}}, "bob", of(new("ann")), denied},
 		"list of all owners":      {&rule{Owner: []string{"owner"}}, "ann", queue, denied},
 		"name like a marker":      {&rule{Owner: []string{"owner"}}, "%null", of(nil), denied},
 		"own tenant":              {&rule{Tenant: "owner"}, "ann", of(new("ann")), "[a]"},
 		"all tenants":             {&rule{Public: true, Tenant: "owner"}, "ann", queue, denied},
 		"predicate":               {&rule{Public: true, Custom: true}, "ann", queue, denied},
-		"masked instance": {&rule{Public: true, Private: []string{"type"}}, "ann", func(tx txn.Tx) (any, error) {
+		"masked instance": {&rule{Public: true, Shows: allBut("type")}, "ann", func(tx txn.Tx) (any, error) {
 			first, err := indexed.Tickets(tx).AsCaller().Queue().First()
 			return first.GetId() + first.GetType(), err
 		}, "a"},
@@ -235,7 +237,7 @@ func TestEndUserCannotScanByPrivateFilter(t *testing.T) {
 	ann := txn.Caller{ID: "ann", Name: "ann", EndUser: true} // an end user without a name is anonymous
 	for private, want := range map[string]string{"carrier": "PERMISSION_DENIED", "total": "0"} {
 		d := indexed.NewShipment(nil)
-		d.Visibility = &rkcyv1.Visibility{Public: true, Private: []string{private}}
+		d.Visibility = &rkcyv1.Visibility{Public: true, Shows: testkit.AllBut(d.New(), private)}
 		got := evaluate(t, d, ann, func(*concerntest.Runner) {}, func(tx txn.Tx) (any, error) {
 			return indexed.Shipments(tx).AsCaller().Unsent(1).Count().Get()
 		})
@@ -248,7 +250,7 @@ func TestEndUserCannotScanByPrivateFilter(t *testing.T) {
 func TestLookupRevealsNoPrivateField(t *testing.T) {
 	for caller, want := range map[string]string{"ann": "r/1", "bob": "NOT_FOUND"} {
 		d := realm.NewPurse(nil)
-		d.Visibility = &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}, Private: []string{"email"}}
+		d.Visibility = &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}, Shows: testkit.AllBut(d.New(), "email")}
 		got := evaluate(t, d, txn.Caller{ID: caller, Name: caller, EndUser: true}, func(r *concerntest.Runner) {
 			r.Put(&realm.Purse{Id: "r/1", Owner: "ann", Email: "ann@example.com"})
 		}, func(tx txn.Tx) (any, error) {

@@ -16,6 +16,9 @@ type Function struct {
 	Saga bool
 	// ReadOnly is true if the function calls only read-only commands. Any other call fails.
 	ReadOnly bool
+	// System is true if the function has the system's rights instead of its caller's: each of its calls is trusted; see
+	// TypedStep.Trusted. If a timer or a schedule runs it, Tx.Caller returns the zero Caller.
+	System bool
 	// Version is the version of a saga function. Increase it when a change alters the calls that the function
 	// makes, and keep the old behavior for sagas whose Saga.Version is lower. A saga waits while its processor
 	// has a lower version than the saga started with.
@@ -46,10 +49,10 @@ func NewSaga[I, R proto.Message](name string, run func(Saga, I) (R, error)) Func
 	return f
 }
 
-// Invoke returns the step that calls f, whose response has type R. It uses only the fields Name, Saga and
-// ReadOnly. Run the step with [Do] or [Submit]. A saga can also [Call] it, if f is a transaction function.
+// Invoke returns the step that calls f, whose response has type R. It uses only the fields Name, Saga, ReadOnly
+// and System. Run the step with [Do] or [Submit]. A saga can also [Call] it, if f is a transaction function.
 func Invoke[R proto.Message](f Function, in proto.Message) TypedStep[R] {
-	s := TypedStep[R]{Step: Step{Function: f.Name, Saga: f.Saga, Payload: in}, NewResult: newMessage[R]}
+	s := TypedStep[R]{Step: Step{Function: f.Name, Saga: f.Saga, System: f.System, Payload: in}, NewResult: newMessage[R]}
 	if f.ReadOnly {
 		s.Access = rkcyv1.Access_ACCESS_READ
 	}

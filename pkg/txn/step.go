@@ -35,6 +35,8 @@ type Step struct {
 	Function string
 	// Saga is true if Function is a saga function.
 	Saga bool
+	// System is true if Function has the system's rights; see Function.System.
+	System bool
 	// Concern is the name of the instance's Concern.
 	Concern string
 	// Key is the key of the instance: 1 to 512 bytes of UTF-8, without NUL.

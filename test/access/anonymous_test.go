@@ -6,6 +6,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/anypb"
 
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	officev1 "github.com/rocketcycle/rocketcycle/test/internal/apps/office/proto/office/v1"
@@ -19,7 +20,7 @@ func TestAnonymousUserReadsOnlyWhatIsOpenToIt(t *testing.T) {
 		switch c.Name {
 		case officev1.BoardConcern:
 			app.Concerns[i].Visibility = &rkcyv1.Visibility{
-				Public: true, Anonymous: true, Owner: []string{"tenant"}, Private: []string{"rating"},
+				Public: true, Anonymous: true, Owner: []string{"tenant"}, Shows: testkit.AllBut(c.New(), "rating"),
 			}
 		case officev1.NoteConcern:
 			app.Concerns[i].Visibility = &rkcyv1.Visibility{Public: true}

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -126,10 +127,10 @@ func TestStepsInStudio(t *testing.T) {
 }
 
 func TestReadersAndShownFieldsLoosenARule(t *testing.T) {
-	terms := func(shown []string, roles ...string) []string {
+	terms := func(shown *string, roles ...string) []string {
 		def := studiov1.NewBooking(bookings{})
 		def.Visibility = &rkcyv1.Visibility{
-			Owner: []string{"customer"}, Readers: &rkcyv1.Readers{Tenant: "org", Roles: roles}, ShowSensitive: shown,
+			Owner: []string{"customer"}, Readers: &rkcyv1.Readers{Tenant: "org", Roles: roles}, Shows: shown,
 		}
 		rules, err := access.NewRules(def, studiov1.NewStaffer(nil))
 		if err != nil {
@@ -138,7 +139,7 @@ func TestReadersAndShownFieldsLoosenARule(t *testing.T) {
 		return rules.Concern(def.Name).Terms(def.New().ProtoReflect().Descriptor())
 	}
 	strict := terms(nil, "TEACHER")
-	for _, loose := range [][]string{terms(nil, "TEACHER", "CLEANER"), terms([]string{"injuries"}, "TEACHER")} {
+	for _, loose := range [][]string{terms(nil, "TEACHER", "CLEANER"), terms(testkit.AllBut(&studiov1.Booking{}), "TEACHER")} {
 		if access.Looser(loose, strict, nil) == nil || access.Looser(strict, loose, nil) != nil {
 			t.Errorf("%v must be stricter than %v", strict, loose)
 		}

@@ -127,11 +127,12 @@ func TestConcernSurvivesRollback(t *testing.T) {
 }
 
 func TestLooserVisibilityThanPublishedIsRefused(t *testing.T) {
+	shown := testkit.AllBut(&account.Account{}, "balance")
 	rules := []*rkcyv1.Visibility{ // from the tightest to the loosest
 		nil,
-		{Owner: []string{"id"}, Private: []string{"balance"}, Writable: []string{"id"}},
-		{Public: true, Owner: []string{"id"}, Private: []string{"balance"}, Writable: []string{"id"}},
-		{Public: true, Owner: []string{"id"}, Private: []string{"balance"}},
+		{Owner: []string{"id"}, Shows: shown, Writable: []string{"id"}},
+		{Public: true, Owner: []string{"id"}, Shows: shown, Writable: []string{"id"}},
+		{Public: true, Owner: []string{"id"}, Shows: shown},
 		{Public: true, Owner: []string{"id"}},
 	}
 	release := func(i int) platform.Application {

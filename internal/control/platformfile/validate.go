@@ -65,7 +65,7 @@ func (c Config) CheckConcerns(program string, defined []string) error {
 // CheckCalls validates the method of each schedule and source with the given callback, and reports
 // the callback's errors in the same form as Validate. For a source, the callback receives a nil
 // request. A schedule's job must be one of jobs.
-func (c Config) CheckCalls(call func(method string, request []byte) error, jobs []string) error {
+func (c Config) CheckCalls(call func(method string, request []byte, bySchedule bool) error, jobs []string) error {
 	k := &checker{source: c.source}
 	for i, s := range c.GetSchedules() {
 		if name := s.GetJob(); name != "" && !slices.Contains(jobs, name) {
@@ -77,14 +77,14 @@ func (c Config) CheckCalls(call func(method string, request []byte) error, jobs 
 		}
 		request, err := Request(s, time.Time{})
 		if err == nil {
-			err = call(s.GetMethod(), request)
+			err = call(s.GetMethod(), request, true)
 		}
 		if err != nil {
 			k.errorf(fmt.Sprintf("schedules[%d].method", i), "%v", err)
 		}
 	}
 	for i, s := range c.GetSources() {
-		if err := call(s.GetMethod(), nil); err != nil {
+		if err := call(s.GetMethod(), nil, false); err != nil {
 			k.errorf(fmt.Sprintf("sources[%d].method", i), "%v", err)
 		}
 	}

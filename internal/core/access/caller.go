@@ -24,7 +24,7 @@ func OpenToEndUsers(o *edgev1.MethodOptions) bool { return o.GetEndUsers() || o.
 // SeesTransaction reports whether c may learn about t, which may be nil. An end user sees only the transactions
 // that it has submitted, and an anonymous user none, because they all have the same identity.
 func SeesTransaction(c txn.Caller, t *rkcyv1.Transaction) bool {
-	return !c.EndUser || c.ID != "" && !IsAnonymous(c) && txnstate.CallerOf(t) == c
+	return !c.EndUser || c.ID != "" && !IsAnonymous(c) && txnstate.CallerOf(t) == c && !t.GetSystem()
 }
 
 // IsOwnResponse reports whether c, who is staff, has submitted the call of a function that r responds to.

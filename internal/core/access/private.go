@@ -1,6 +1,7 @@
 package access
 
 import (
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	"slices"
 	"strings"
 
@@ -11,28 +12,23 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
 )
 
-// This file decides what a caller of level Shared does not see: the fields that the rule lists as private, and the
+// This file decides what a caller of level Shared does not see: the fields that the rule does not list, and the
 // sensitive ones at any depth. An instance within an instance is left to its own rule.
 
-// hideSensitive makes the sensitive fields private, except for those within the named top-level fields.
-func (p *parser) hideSensitive(r *Rule, shownNames []string) {
-	shown := p.fields("show_sensitive", shownNames)
-	for _, fd := range shown {
-		if slices.Contains(r.Private, fd) {
-			p.errorf("visibility names %q as both private and show_sensitive; keep one", fd.Name())
-		} else if !holds(fd, maybeSensitive) {
-			p.errorf("visibility.show_sensitive names %q, which has no sensitive value; remove it", fd.Name())
-		}
-	}
-	// If only owners see the instance, the published rule stays as it is, so that an older release can still start.
-	if len(r.Owner) > 0 && !r.Public && !r.Custom && len(r.readers) == 0 {
-		return
-	}
+// wholeSuffix follows a name in Visibility.shows to include the sensitive values within that field.
+const wholeSuffix = ".*"
+
+// hide sets the private fields of r from the option shows, which is nil if the rule has none.
+func (p *parser) hide(r *Rule, shows *string) {
+	listed, whole := p.shown(shows)
 	for i := range p.message.Fields().Len() {
 		fd := p.message.Fields().Get(i)
 		switch {
-		case slices.Contains(shown, fd), slices.Contains(r.Private, fd):
-		case fd == r.key, fd == r.TenantColumn.Field: // everyone who sees an instance knows these
+		case r.alwaysShows(fd):
+		case shows != nil && !slices.Contains(listed, fd):
+			r.Private = append(r.Private, fd)
+		case r.showsOnlyOwners(): // the published rule stays as it is, so that an older release can still start
+		case slices.Contains(whole, fd), shows != nil && sensitive.Field(fd):
 		case sensitive.Field(fd):
 			r.Private = append(r.Private, fd)
 		case holds(fd, maybeSensitive):
@@ -40,6 +36,61 @@ func (p *parser) hideSensitive(r *Rule, shownNames []string) {
 			r.nestsSensitive = r.nestsSensitive || holds(fd, sensitive.Field)
 		}
 	}
+}
+
+// shown returns the fields in the option shows, which may be nil, and those of them that have wholeSuffix.
+func (p *parser) shown(shows *string) (listed, whole []protoreflect.FieldDescriptor) {
+	if shows == nil || strings.TrimSpace(*shows) == "" {
+		return nil, nil
+	}
+	var names []string
+	isWhole := map[string]bool{}
+	for item := range strings.SplitSeq(*shows, ",") {
+		name, hasSuffix := strings.CutSuffix(strings.TrimSpace(item), wholeSuffix)
+		names, isWhole[name] = append(names, name), hasSuffix
+	}
+	listed = p.fields("shows", names)
+	for _, fd := range listed {
+		if !isWhole[string(fd.Name())] {
+			continue
+		}
+		if !holds(fd, maybeSensitive) { // it would silently show the sensitive values that are added later
+			p.errorf("visibility.shows names %q, which has no sensitive value; remove the %s", string(fd.Name())+wholeSuffix, wholeSuffix)
+		}
+		whole = append(whole, fd)
+	}
+	return listed, whole
+}
+
+// alwaysShows reports whether fd is the key or the tenant, which everyone who sees an instance knows.
+func (r *Rule) alwaysShows(fd protoreflect.FieldDescriptor) bool {
+	return fd == r.key || fd == r.TenantColumn.Field
+}
+
+func (r *Rule) showsOnlyOwners() bool {
+	return len(r.Owner) > 0 && !r.Public && !r.Custom && len(r.readers) == 0
+}
+
+// refuseReplaced reports a rule that has the options which shows has replaced. Ignoring them would publish its private fields.
+func (p *parser) refuseReplaced(r *Rule, v *rkcyv1.Visibility) {
+	if len(v.GetPrivate())+len(v.GetShowSensitive()) == 0 {
+		return
+	}
+	private, revealed := p.fields("private", v.GetPrivate()), p.fields("show_sensitive", v.GetShowSensitive())
+	var names []string
+	for i := range p.message.Fields().Len() {
+		fd := p.message.Fields().Get(i)
+		switch isRevealed := slices.Contains(revealed, fd); {
+		case r.alwaysShows(fd), slices.Contains(private, fd):
+		case sensitive.Field(fd) && !isRevealed && !r.showsOnlyOwners():
+		case isRevealed && !sensitive.Field(fd):
+			names = append(names, string(fd.Name())+wholeSuffix)
+		default:
+			names = append(names, string(fd.Name()))
+		}
+	}
+	p.errorf("visibility must list the fields that others see, so that a new field is private; "+
+		"replace private and show_sensitive with shows: %q", strings.Join(names, ", "))
 }
 
 func maybeSensitive(fd protoreflect.FieldDescriptor) bool {

@@ -138,7 +138,7 @@ func Parse(message protoreflect.MessageDescriptor, v *rkcyv1.Visibility) (*Rule,
 	p := parser{message: message}
 	r := &Rule{
 		Public: v.GetPublic(), Anonymous: v.GetAnonymous(), Custom: v.GetCustom(), Owner: p.strings("owner", v.GetOwner()),
-		Private: p.fields("private", v.GetPrivate()), key: keyOf(message), roles: v.GetRoles(), writeRoles: v.GetWriteRoles(),
+		key: keyOf(message), roles: v.GetRoles(), writeRoles: v.GetWriteRoles(),
 	}
 	r.TenantColumn = p.tenant("tenant", v.GetTenant())
 	r.Tenant = r.TenantColumn.Field
@@ -163,13 +163,8 @@ func Parse(message protoreflect.MessageDescriptor, v *rkcyv1.Visibility) (*Rule,
 	if slices.Contains(r.Owner, tenant) {
 		p.errorf("visibility names %q as both owner and tenant; use separate fields", tenant.Name())
 	}
-	if slices.Contains(r.Private, r.key) {
-		p.errorf("visibility.private names the key %q, which everyone who sees an instance knows; remove it", r.key.Name())
-	}
-	if slices.Contains(r.Private, tenant) {
-		p.errorf("visibility.private names the tenant field %q, which everyone who sees an instance knows; remove it", tenant.Name())
-	}
-	p.hideSensitive(r, v.GetShowSensitive())
+	p.refuseReplaced(r, v)
+	p.hide(r, v.Shows)
 	if len(p.errs) == 0 {
 		p.checkRoles(r)
 	}
@@ -234,8 +229,7 @@ func (p *parser) fields(option string, names []string) (fields []protoreflect.Fi
 	for _, name := range names {
 		switch fd := p.message.Fields().ByName(protoreflect.Name(name)); {
 		case fd == nil:
-			p.errorf("visibility.%s names %q, which is not a top-level field of %s; "+
-				"name one field in each string, as it is spelled in the .proto file",
+			p.errorf("visibility.%s names %q, which is not a top-level field of %s; name each field as it is spelled in the .proto file",
 				option, name, p.message.Name())
 		case slices.Contains(fields, fd):
 			p.errorf("visibility.%s names %q twice", option, name)

@@ -36,7 +36,7 @@ type permit struct {
 
 // needsPermit reports whether a step runs with the rights of an end user.
 func needsPermit(v *rkcyv1.Visit, s *rkcyv1.Step) bool {
-	return s.GetAsCaller() && v.GetTxn().GetEndUser() && s.GetCommand() != txnctx.CommandRole
+	return s.GetAsCaller() && txnstate.HasUserRights(v.GetTxn()) && s.GetCommand() != txnctx.CommandRole
 }
 
 // permit applies the rule to a step for which needsPermit is true. instance is nil if it does not exist, and h may be nil.
@@ -141,7 +141,7 @@ func (s *Concern) maskResult(c *Command, result proto.Message, p *permit) proto.
 // checkPrecondition checks the precondition of a step against a committed instance. An error aborts the transaction.
 func (s *Concern) checkPrecondition(v *rkcyv1.Visit, step *rkcyv1.Step, committed *rkcyv1.Instance, p *permit) *txn.Error {
 	err := txnstate.CheckPrecondition(step, committed.GetVersion())
-	if step.GetPrecondition() == nil || !v.GetTxn().GetEndUser() {
+	if step.GetPrecondition() == nil || !txnstate.HasUserRights(v.GetTxn()) {
 		return err
 	}
 	if committed.GetVersion() > 0 && s.levelOf(v, step, committed) == access.None {
@@ -186,7 +186,7 @@ func (s *Concern) levelOf(v *rkcyv1.Visit, step *rkcyv1.Step, stored *rkcyv1.Ins
 func (s *Concern) conceal(v *rkcyv1.Visit, step *rkcyv1.Step, stored *rkcyv1.Instance, err error) *txn.Error {
 	e := txn.AsError(err)
 	switch {
-	case !v.GetTxn().GetEndUser(), txnstate.Undoing(v), e.Details[errdetail.Public] != "":
+	case !txnstate.HasUserRights(v.GetTxn()), txnstate.Undoing(v), e.Details[errdetail.Public] != "":
 	case stored.GetVersion() == 0, step.GetCommand() == txn.CommandCreate: // the handler has seen no stored value
 	case !s.rule.SeesAll(s.levelOf(v, step, stored)):
 		concealed := errConcealed(e.Code, step, e.Message)

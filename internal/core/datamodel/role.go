@@ -92,7 +92,7 @@ func (s *Concern) checkRole(call *modelapi.Call, after proto.Message) error {
 
 // followsMembers reports whether what the caller of v sees of the Concern depends on its memberships.
 func (s *Concern) followsMembers(v *rkcyv1.Visit) bool {
-	return v.GetTxn().GetEndUser() && cmp.Or(s.indexedRule, s.rule).Members != nil
+	return txnstate.HasUserRights(v.GetTxn()) && cmp.Or(s.indexedRule, s.rule).Members != nil
 }
 
 // tenantOf returns the tenant whose data a step uses, or "". instance is nil if it does not exist.

@@ -113,9 +113,11 @@ func (s *Concern) authorize(call *modelapi.Call, step *rkcyv1.Step, stored *rkcy
 	return s.checkCurrent(v, step, instance)
 }
 
-// guardScheduled subjects t, which the call schedules, to the write rule.
+// guardScheduled decides whose rights t has, which the call schedules.
 func guardScheduled(call *modelapi.Call, t *rkcyv1.Transaction) {
 	switch command := commandOf(t.GetCall()); {
+	case call.Visit.GetTxn().GetSystem(), command == nil && call.Step.GetTrustsScheduled():
+		txnstate.RunAsSystem(t)
 	case command == nil: // a function, whose calls have their own marks
 		txnstate.Guard(t)
 	case command != t.GetCall(): // a delivery, whose step cannot carry the mark

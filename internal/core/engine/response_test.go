@@ -104,7 +104,7 @@ func TestRecordedTransactionOnlyDescribesTheRequest(t *testing.T) {
 		want := &rkcyv1.Transaction{
 			Id: in.Id, SubmitTimeMs: in.SubmitTimeMs, DeadlineMs: in.DeadlineMs, EffectiveTimeMs: txnstate.DueMs(in), Mode: in.Mode,
 			Call: in.Call, Headers: in.Headers, Explain: in.Explain, Request: in.Request,
-			Caller: in.Caller, CallerName: in.CallerName, CallerTenant: in.CallerTenant, EndUser: in.EndUser,
+			Caller: in.Caller, CallerName: in.CallerName, CallerTenant: in.CallerTenant, EndUser: in.EndUser, System: in.System,
 		}
 		if in.Idempotency != nil {
 			want.Idempotency = &rkcyv1.Idempotency{Key: in.Idempotency.Key}

@@ -5,13 +5,14 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 // readRole makes a call of txnctx.CommandRole. It adds the caller's name to the key here, so that the function learns the role
 // but not the name, and callers with the same role can share its run.
 func (t *tx) readRole(s *txn.Step) txn.RawFuture {
-	if !t.txn.GetEndUser() {
+	if !txnstate.HasUserRights(t.txn) {
 		return fixedResult(txnctx.Unrestricted)
 	}
 	parts, _ := txn.SplitKey(s.Key, 2)

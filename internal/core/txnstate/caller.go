@@ -34,10 +34,23 @@ func Guard(t *rkcyv1.Transaction) {
 	}
 }
 
-// HasCaller reports whether CallerOf returns more than the zero Caller.
-func HasCaller(t *rkcyv1.Transaction) bool {
-	return t.EndUser || t.CallerName != "" || t.CallerTenant != ""
+// systemWire is the first protocol version with Transaction.system.
+const systemWire = 3
+
+// RunAsSystem makes t independent of its caller, who still pays for it. An older processor would run t as that caller.
+func RunAsSystem(t *rkcyv1.Transaction) {
+	if HasCaller(t) {
+		t.System, t.Guarded, t.KeptRoles, t.Wire = true, false, nil, max(t.GetWire(), systemWire)
+	}
 }
+
+// HasCaller reports whether the application sees a caller in t.
+func HasCaller(t *rkcyv1.Transaction) bool {
+	return (t.EndUser || t.CallerName != "" || t.CallerTenant != "") && !t.System
+}
+
+// HasUserRights reports whether visibility rules apply to t.
+func HasUserRights(t *rkcyv1.Transaction) bool { return t.GetEndUser() && !t.GetSystem() }
 
 // CallerOf returns the authenticated caller of t, or the zero Caller if it has none.
 func CallerOf(t *rkcyv1.Transaction) txn.Caller {

@@ -130,14 +130,21 @@ type scheduledCall interface {
 	ScheduledCall() (name string, call txn.Step, outlives bool)
 }
 
-// schedulesTrusted reports whether the payload of a txn.ScheduleCall has a step that is marked as trusted.
-func schedulesTrusted(payload any) bool {
-	scheduled, ok := payload.(scheduledCall)
-	if !ok {
-		return false
+// scheduledBy returns the step that s schedules, or the zero Step.
+func scheduledBy(s *txn.Step) (call txn.Step) {
+	if scheduled, ok := s.Payload.(scheduledCall); ok {
+		_, call, _ = scheduled.ScheduledCall()
 	}
-	_, call, _ := scheduled.ScheduledCall()
-	return call.Trusted
+	return call
+}
+
+// Trust marks out, which encodes s, as a call of a function of the system. A function that it calls or schedules keeps the
+// rights that it has declared.
+func Trust(out *rkcyv1.Step, s *txn.Step) {
+	out.Trusted = s.Function == ""
+	if s.Command == txn.CommandSchedule && scheduledBy(s).Function == "" {
+		out.TrustsScheduled = true
+	}
 }
 
 // DeliveryFunction is the name of the built-in saga that makes a scheduled call of a best-effort command. Its request is

@@ -90,10 +90,10 @@ func response(v *rkcyv1.Visit, r *rkcyv1.Response) *rkcyv1.Response {
 		call = &rkcyv1.Step{}
 	}
 	r.TxnId, r.Edge = t.Id, t.ReplyTo.GetEdge()
-	if t.EndUser {
+	if HasUserRights(t) {
 		r.Submitter = Submitter(CallerOf(t))
 		concealError(v, r)
-	} else if call.Function != "" && t.CallerName != "" {
+	} else if call.Function != "" && t.CallerName != "" && !t.System {
 		r.Submitter = StaffSubmitter(CallerOf(t))
 	}
 	if IsLive(t) {

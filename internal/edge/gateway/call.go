@@ -58,8 +58,8 @@ func (s *Gateway) Call(ctx context.Context, caller auth.Principal, asJSON bool, 
 }
 
 // CheckCall returns an error unless name (package.Service/Method) is a unary method of this program
-// that Call can invoke with the submitter role, and request is valid JSON input for it.
-func CheckCall(name string, request []byte) error {
+// that Call can invoke with the submitter role, and request is valid JSON input for it. bySchedule is false for a source.
+func CheckCall(name string, request []byte, bySchedule bool) error {
 	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(strings.ReplaceAll(name, "/", ".")))
 	described, ok := d.(protoreflect.MethodDescriptor)
 	if err != nil || !ok {
@@ -69,8 +69,8 @@ func CheckCall(name string, request []byte) error {
 	switch {
 	case err != nil:
 		return err
-	case m.Internal:
-		return fmt.Errorf("%s is internal", name)
+	case m.Internal && (!m.System || !bySchedule):
+		return fmt.Errorf("%s is internal; only a schedule can call such a method, if it is a function with rights: SYSTEM", name)
 	case m.Info.IsClientStream || m.Info.IsServerStream:
 		return fmt.Errorf("%s is a streaming method; schedules and sources can call only unary methods", name)
 	case m.Role > auth.Submitter:

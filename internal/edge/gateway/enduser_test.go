@@ -52,7 +52,7 @@ import "google/protobuf/wrappers.proto";
 import "rkcy/edge/v1/options.proto";
 import "rkcy/v1/options.proto";
 message Note {
-  option (rkcy.v1.concern).visibility = {public: true, owner: ["owner"], tenant: "tenant", private: ["secret"]};
+  option (rkcy.v1.concern).visibility = {public: true, owner: ["owner"], tenant: "tenant", shows: "owner"};
   string owner = 1;
   string tenant = 2;
   string secret = 3;

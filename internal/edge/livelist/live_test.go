@@ -443,7 +443,7 @@ func TestSubscriberWithoutMemoryEndsNoOther(t *testing.T) {
 func TestMemoryOfListDoesNotRevealSizeOfPrivateField(t *testing.T) {
 	var reserved []int
 	for _, size := range []int{33_000, 65_000} {
-		run(t, &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}, Private: []string{"fullname"}},
+		run(t, &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}, Shows: testkit.AllBut(newCharacter(), "fullname")},
 			func(_ *testing.T, w *world, h *livelist.Hub) {
 				w.limitUsers()
 				w.put("a", of("ann", strings.Repeat("x", size)))
@@ -512,7 +512,7 @@ func TestListIsLimitedByItsVisibleRows(t *testing.T) {
 func TestPrivateFieldsDoNotAffectWhatOthersSee(t *testing.T) {
 	var positions []string
 	for _, secret := range []string{"x", "y"} {
-		run(t, &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}, Private: []string{"fullname"}},
+		run(t, &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}, Shows: testkit.AllBut(newCharacter(), "fullname")},
 			func(t *testing.T, w *world, h *livelist.Hub) {
 				w.put("a", of("ann", secret))
 				all := w.client(user("bob"), "").subscribe(h)

@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -122,7 +123,7 @@ func TestTransactionWaitsForAllItsChanges(t *testing.T) {
 
 func TestSubscribersOfAPublicListShareItsWork(t *testing.T) {
 	for _, n := range []int{3, 300} {
-		run(t, &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}, Private: []string{"fullname"}},
+		run(t, &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}, Shows: testkit.AllBut(newCharacter(), "fullname")},
 			func(t *testing.T, w *world, h *livelist.Hub) {
 				w.commit(ladder(0, 100, true))
 				w.apply()

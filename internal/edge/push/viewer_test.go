@@ -29,7 +29,7 @@ func newOwned(t *testing.T, public bool) *owned {
 	t.Helper()
 	rules, err := access.NewRules(rkcyimpl.Concern{
 		Name: "a", New: func() proto.Message { return &rkcyv1.UniqueEntry{} },
-		Visibility: &rkcyv1.Visibility{Public: public, Owner: []string{"owner"}, Private: []string{"value"}},
+		Visibility: &rkcyv1.Visibility{Public: public, Owner: []string{"owner"}, Shows: new("owner")},
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -110,7 +110,7 @@ func (s *schedules) check(ctx context.Context, c *platformv1.Schedule) {
 		}
 	}
 	// If this program is too old to have the method or the job, leave the run to other edges.
-	if !time.Now().Before(request.from) && (s.runner.Jobs[c.GetJob()] != nil || gateway.CheckCall(c.GetMethod(), nil) == nil) {
+	if !time.Now().Before(request.from) && (s.runner.Jobs[c.GetJob()] != nil || gateway.CheckCall(c.GetMethod(), nil, true) == nil) {
 		request.from = time.Now().Add(leaseTimeout)
 		if err := s.append(ctx, run); err != nil && ctx.Err() == nil {
 			s.runner.Logger.Warn("cannot request the lease of a scheduled run; retrying", "schedule", name, "error", err)

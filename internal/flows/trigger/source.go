@@ -58,7 +58,7 @@ func (r *Runner) ServeSources(ctx context.Context) {
 		last = state
 		for _, c := range state.Current.GetConfig().GetSources() {
 			// If this program is too old to have the method, leave the source to other edges.
-			if state.SourcePaused(c.GetName()) == nil && gateway.CheckCall(c.GetMethod(), nil) == nil {
+			if state.SourcePaused(c.GetName()) == nil && gateway.CheckCall(c.GetMethod(), nil, false) == nil {
 				wanted[c.GetName()] = c
 			}
 		}

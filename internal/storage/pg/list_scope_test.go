@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -58,8 +59,9 @@ func TestListAppliesVisibilityRule(t *testing.T) {
 	}
 	target := listable(t, things...)
 	target.Bind(storageapi.Log{ID: "random"})
-	ann, user, private := endUser("ann", "t1"), []string{"user"}, []string{"part"}
-	public := &rkcyv1.Visibility{Public: true, Owner: user, Private: private}
+	ann, user, thing := endUser("ann", "t1"), []string{"user"}, k.Thing("", nil)
+	shown := testkit.AllBut(thing, "part")
+	public := &rkcyv1.Visibility{Public: true, Owner: user, Shows: shown}
 	const denied = "denied"
 	for name, test := range map[string]struct {
 		rule                  *rkcyv1.Visibility
@@ -90,8 +92,10 @@ func TestListAppliesVisibilityRule(t *testing.T) {
 		"private order, list of owners": {public, ann, "user IN (ann, bob)", "part.n", denied},
 		"owner, with a list":            {&rkcyv1.Visibility{Owner: user}, ann, "user IN (ann, bob)", "", "adf"},
 		"private order of own":          {public, ann, "user = ann", "part.n", "fda"},
-		"private order, owners only":    {&rkcyv1.Visibility{Owner: user, Private: private}, ann, "part.n < 0", "part.n", "fd"},
-		"private owner":                 {&rkcyv1.Visibility{Public: true, Owner: user, Private: user}, ann, "user = bob", "", denied},
+		"private order, owners only":    {&rkcyv1.Visibility{Owner: user, Shows: shown}, ann, "part.n < 0", "part.n", "fd"},
+		"private owner": {
+			&rkcyv1.Visibility{Public: true, Owner: user, Shows: testkit.AllBut(thing, "user")}, ann, "user = bob", "", denied,
+		},
 	} {
 		in := ruled(t, k, test.rule, test.caller)
 		in.Filter, in.OrderBy, in.PageSize = test.filter, test.orderBy, 2
@@ -108,7 +112,7 @@ func TestListAppliesVisibilityRule(t *testing.T) {
 			for _, item := range page.Instances {
 				found += item.Key
 				own := strings.Contains("adf", item.Key)
-				if has := strings.Contains(string(item.GetValue()), "SECRET"); len(test.rule.GetPrivate()) > 0 && has != own {
+				if has := strings.Contains(string(item.GetValue()), "SECRET"); test.rule.GetShows() != "" && has != own {
 					t.Errorf("%s: %s has its private field: %v", name, item.Key, has)
 				}
 			}
@@ -160,7 +164,7 @@ func TestListHidesPrivateFieldsOfSimilarName(t *testing.T) {
 			"INSERT INTO purse VALUES (1, 'ANN', 1000), (2, 'ann', 50)", m)
 	target.Bind(storageapi.Log{ID: "random"})
 	rules, err := access.NewRules(rkcyimpl.Concern{
-		Name: "purse", New: m.New, Visibility: &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}, Private: []string{"gold"}},
+		Name: "purse", New: m.New, Visibility: &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}, Shows: new("id, owner")},
 	})
 	if err != nil {
 		t.Fatal(err)

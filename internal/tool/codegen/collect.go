@@ -19,6 +19,8 @@ import (
 // collector builds models from the options in .proto files and accumulates errors.
 type collector struct {
 	errs []error
+	// hasEndUsers is true if the program has a method for end users.
+	hasEndUsers bool
 	// concerns and tables map each Concern name and table name to the element that declared it.
 	// They span all files, so that duplicate names are detected.
 	concerns map[string]protoreflect.Descriptor
@@ -35,6 +37,8 @@ func collect(files []*protogen.File) ([]*fileModel, error) {
 		tables:   map[string]protoreflect.Descriptor{},
 		goNames:  map[protogen.GoImportPath]goNames{},
 		messages: map[protoreflect.FullName]*concernModel{},
+
+		hasEndUsers: slices.ContainsFunc(files, admitsEndUsers),
 	}
 	// The names of all files come first, because a Concern's names can collide with those of a later file in its package.
 	for _, f := range files {

@@ -173,6 +173,7 @@ func (c *collector) rpc(m *protogen.Method) *rpcModel {
 func (c *collector) function(r *rpcModel) {
 	o := r.function
 	c.functionPartitionKey(r)
+	c.functionRights(r)
 	declared := o.GetCompensation() != "" || o.GetNoCompensation()
 	switch {
 	case o.GetSaga() && o.GetReadOnly():

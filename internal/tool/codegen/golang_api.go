@@ -62,6 +62,9 @@ func writeAPI(g *protogen.GeneratedFile, file *protogen.File, api *apiModel) {
 		if !r.internal {
 			p.edgeMethod(r)
 		}
+		if r.hasEdgeStep() {
+			p.edgeStep(r)
+		}
 	}
 	p.generatedMethods()
 }
@@ -74,6 +77,9 @@ func (p *apiPrinter) declaration(r *rpcModel) string {
 	}
 	if r.function.GetReadOnly() {
 		text += ", ReadOnly: true"
+	}
+	if r.isSystem() {
+		text += ", System: true"
 	}
 	return text + "}"
 }
@@ -180,6 +186,9 @@ func (p *apiPrinter) apiConstructor() {
 		if r.function.GetReadOnly() {
 			p.P(d, ".Functions[", i, "].ReadOnly = true // ", r.GoName)
 		}
+		if r.isSystem() {
+			p.P(d, ".Functions[", i, "].System = true // ", r.GoName)
+		}
 		if v := r.function.GetVersion(); v > 0 {
 			p.P(d, ".Functions[", i, "].Version = ", v, " // ", r.GoName)
 		}
@@ -219,9 +228,17 @@ func (p *apiPrinter) edgeMethod(r *rpcModel) {
 		p.P("}")
 		return
 	}
-	in := p.local("in")
-	p.P("return ", implPackage.Ident("Run"), "(", p.local("ctx"), ", ", s, ".runner, ", s, ".step", r.GoName, ", ", in, ")")
+	p.P("return ", implPackage.Ident("Run"), "(", p.local("ctx"), ", ", s, ".runner, ", s, ".step", r.GoName, ", ", p.local("in"), ")")
 	p.P("}")
+}
+
+// hasEdgeStep reports whether the edge runs r as one transaction. It does that for the schedule of a system function, whose
+// gRPC method stays unimplemented.
+func (r *rpcModel) hasEdgeStep() bool { return r.generated() && (!r.internal || r.isSystem()) }
+
+// edgeStep prints the method that returns the step for a request.
+func (p *apiPrinter) edgeStep(r *rpcModel) {
+	in := p.local("in")
 	p.P()
 	p.P("func (*", p.server, ") step", r.GoName, "(", in, " *", r.Input.GoIdent, ") (", p.local("none"), " ",
 		txnPackage.Ident("TypedStep"), "[*", r.Output.GoIdent, "], _ error) {")
@@ -251,7 +268,7 @@ func (p *apiPrinter) generatedMethods() {
 	p.P("func (", s, " *", p.server, ") RkcyMethods() (", txnPackage.Ident("Runner"), ", map[string]", method, ") {")
 	p.P("return ", s, ".runner, map[string]", method, "{")
 	for _, r := range p.rpcs {
-		if r.generated() && !r.internal {
+		if r.hasEdgeStep() {
 			// The edge can pass on the request's bytes, unless the step needs a key or a partition key from them.
 			verbatim := r.runsFunction() && r.partitionKey == nil
 			p.P(strconv.Quote(string(r.Desc.Name())), ": ", implPackage.Ident("NewMethod"),

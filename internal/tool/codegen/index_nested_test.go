@@ -36,7 +36,7 @@ message Ride {
 }
 message Place { string town = 1; int32 latitude = 2; repeated string tags = 3; }
 message Driver {
-  option (rkcy.v1.concern) = {visibility: {public: true, owner: "id", private: "pay"}};
+  option (rkcy.v1.concern) = {visibility: {public: true, owner: "id", shows: ""}};
   string id = 1 [(rkcy.v1.field).key = true];
   int32 pay = 2;
 }`

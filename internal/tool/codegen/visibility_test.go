@@ -445,14 +445,15 @@ func TestInvalidVisibilityIsRejected(t *testing.T) {
 	const anonymous = "option (rkcy.edge.v1.method).anonymous = true; "
 	for text, want := range map[string]string{
 		rule(``):                              "shows no instance to any end user",
-		rule(`private: "total"`):              "shows no instance to any end user",
+		rule(`shows: "total"`):                "shows no instance to any end user",
 		rule(`owner: "usr"`):                  `visibility.owner names "usr", which is not a top-level field of Cart`,
 		rule(`owner: "user", writable: "x"`):  `visibility.writable names "x"`,
 		rule(`owner: ["user", "user"]`):       `names "user" twice`,
 		rule(`owner: "total"`):                "is not a single string",
 		rule(`tenant: "friends"`):             "is not a single string",
 		rule(`owner: "user", tenant: "user"`): "both owner and tenant",
-		rule(`public: true, private: "id"`):   `names the key "id"`,
+		rule(`public: true, shows: "totl"`):   `visibility.shows names "totl"`,
+		rule(`public: true, shows: "total,"`): `visibility.shows names ""`,
 
 		rule(`owner: "user", roles: "admin"`):                                 "set visibility.tenant",
 		rule(`tenant: "realm", public: true, write_roles: "admin"`):           "lets nobody write",
@@ -462,12 +463,12 @@ func TestInvalidVisibilityIsRejected(t *testing.T) {
 		members(membership, `tenant: "org"`):                                  "give themselves any role",
 		members(membership, `owner: "user"`):                                  "give themselves any role",
 
-		rule(`owner: "user", readers: {tenant: "realm"}`):                               "needs a tenant and roles",
-		rule(`owner: "user", readers: {tenant: "relm", roles: "a"}`):                    `visibility.readers.tenant names "relm"`,
-		rule(`tenant: "realm", readers: {tenant: "realm", roles: "a"}`):                 "needs owner without public",
-		rule(`owner: "user", tenant: "id", readers: {tenant: "realm", roles: "a"}`):     "the same as visibility.tenant",
-		rule(`owner: "user", private: "realm", readers: {tenant: "realm", roles: "a"}`): `names the tenant field "realm"`,
-		rule(`public: true, show_sensitive: "total"`):                                   "has no sensitive value",
+		rule(`owner: "user", readers: {tenant: "realm"}`):                           "needs a tenant and roles",
+		rule(`owner: "user", readers: {tenant: "relm", roles: "a"}`):                `visibility.readers.tenant names "relm"`,
+		rule(`tenant: "realm", readers: {tenant: "realm", roles: "a"}`):             "needs owner without public",
+		rule(`owner: "user", tenant: "id", readers: {tenant: "realm", roles: "a"}`): "the same as visibility.tenant",
+		rule(`public: true, owner: "user", private: ["total", "user"]`):             `with shows: "friends, realm"`,
+		rule(`public: true, shows: "total.*"`):                                      "has no sensitive value",
 
 		source(`index: {name: "x", where: "total = 1 AND user = a OR user = b"}`, ""): "mixes AND and OR",
 
@@ -475,7 +476,6 @@ func TestInvalidVisibilityIsRejected(t *testing.T) {
 			"realm = 5; }", `realm = 5 [(rkcy.v1.field).refers_to = "Realm"]; }
 			message Realm { option (rkcy.v1.concern) = {}; string id = 1 [(rkcy.v1.field).key = true]; }`, 1): "they see no Realm",
 
-		rule(`tenant: "realm", private: "realm"`):              `names the tenant field "realm"`,
 		source(`config: true, visibility: {custom: true}`, ""): "needs a handler",
 
 		strings.Replace(rule(`owner: "user"`), "user = 2", "user = 2 [(rkcy.v1.field).transient = true]", 1): "must be stored",
@@ -495,12 +495,15 @@ func TestInvalidVisibilityIsRejected(t *testing.T) {
 		source(`visibility: {public: true, anonymous: true, owner: "user"}`,
 			anonymous+"option (rkcy.v1.crud) = DELETE;"): "anonymous users own no Cart",
 
-		source("", "option (rkcy.v1.function) = {}; option (rkcy.edge.v1.method) = {internal: true, end_users: true};"): "" +
+		source("", "option (rkcy.v1.function).rights = CALLER; option (rkcy.edge.v1.method) = {internal: true, end_users: true};"): "" +
 			"no client can call an internal rpc",
 		source("", `option (rkcy.v1.function) = {}; option (rkcy.edge.v1.method) = {permission: "ban", internal: true};`): "" +
 			"a permission restricts only staff",
 		source("", `option (rkcy.v1.function) = {}; option (rkcy.edge.v1.method).permission = "ban users";`): "" +
 			"is not valid for a permission",
+		source("", "option (rkcy.v1.function).rights = SYSTEM;"): "a client must not call",
+		source(`visibility: {owner: "user"}`, "option (rkcy.v1.function) = {}; option (rkcy.edge.v1.method).internal = true; }\n"+
+			"rpc G(Cart) returns (Cart) { "+open): "say whose rights it has",
 	} {
 		dir := t.TempDir()
 		if err := os.WriteFile(filepath.Join(dir, "shop.proto"), []byte(text), 0o600); err != nil {

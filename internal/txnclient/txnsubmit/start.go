@@ -188,6 +188,9 @@ func (c *Client) build(ctx context.Context, round *Round, f *firstVisit, r *Requ
 	t.Request, t.Caller = r.Method, r.From
 	txnstate.SetCaller(t, r.Caller)
 	txnstate.Guard(t)
+	if r.Step.System && txnstate.IsFromSchedule(t) {
+		txnstate.RunAsSystem(t)
+	}
 	t.Headers = txnctx.Headers(ctx)
 	if t.Headers != nil {
 		f.Headers = txnctx.RecordHeaders(t.GetHeaders())

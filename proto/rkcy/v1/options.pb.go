@@ -24,6 +24,58 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// Rights says what the calls of a function may do.
+type Rights int32
+
+const (
+	Rights_RIGHTS_UNSPECIFIED Rights = 0
+	// They have the rights of the user whose request has called the function, or has set its timer.
+	Rights_CALLER Rights = 1
+	// They are all trusted. If a timer or a schedule runs the function, it has no caller. The function must be internal.
+	Rights_SYSTEM Rights = 2
+)
+
+// Enum value maps for Rights.
+var (
+	Rights_name = map[int32]string{
+		0: "RIGHTS_UNSPECIFIED",
+		1: "CALLER",
+		2: "SYSTEM",
+	}
+	Rights_value = map[string]int32{
+		"RIGHTS_UNSPECIFIED": 0,
+		"CALLER":             1,
+		"SYSTEM":             2,
+	}
+)
+
+func (x Rights) Enum() *Rights {
+	p := new(Rights)
+	*p = x
+	return p
+}
+
+func (x Rights) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Rights) Descriptor() protoreflect.EnumDescriptor {
+	return file_rkcy_v1_options_proto_enumTypes[0].Descriptor()
+}
+
+func (Rights) Type() protoreflect.EnumType {
+	return &file_rkcy_v1_options_proto_enumTypes[0]
+}
+
+func (x Rights) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Rights.Descriptor instead.
+func (Rights) EnumDescriptor() ([]byte, []int) {
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{0}
+}
+
 // Crud makes an rpc run a built-in command. The rpc returns the Concern's message, and needs no Go code. In a
 // request, the key is a string field with the same name as the Concern's key field.
 type Crud int32
@@ -70,11 +122,11 @@ func (x Crud) String() string {
 }
 
 func (Crud) Descriptor() protoreflect.EnumDescriptor {
-	return file_rkcy_v1_options_proto_enumTypes[0].Descriptor()
+	return file_rkcy_v1_options_proto_enumTypes[1].Descriptor()
 }
 
 func (Crud) Type() protoreflect.EnumType {
-	return &file_rkcy_v1_options_proto_enumTypes[0]
+	return &file_rkcy_v1_options_proto_enumTypes[1]
 }
 
 func (x Crud) Number() protoreflect.EnumNumber {
@@ -83,7 +135,7 @@ func (x Crud) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Crud.Descriptor instead.
 func (Crud) EnumDescriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{0}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{1}
 }
 
 // RejectedRetry is what the rejection of a retry says about the earlier attempts of a call.
@@ -123,11 +175,11 @@ func (x External_RejectedRetry) String() string {
 }
 
 func (External_RejectedRetry) Descriptor() protoreflect.EnumDescriptor {
-	return file_rkcy_v1_options_proto_enumTypes[1].Descriptor()
+	return file_rkcy_v1_options_proto_enumTypes[2].Descriptor()
 }
 
 func (External_RejectedRetry) Type() protoreflect.EnumType {
-	return &file_rkcy_v1_options_proto_enumTypes[1]
+	return &file_rkcy_v1_options_proto_enumTypes[2]
 }
 
 func (x External_RejectedRetry) Number() protoreflect.EnumNumber {
@@ -439,7 +491,12 @@ type Visibility struct {
 	// set. If there is no `owner`, the tenant's callers see all but the private fields. They may also write, unless
 	// `public` is set.
 	Tenant string `protobuf:"bytes,3,opt,name=tenant,proto3" json:"tenant,omitempty"`
-	// Fields that only owners and staff see. Sensitive fields are private without being listed.
+	// The fields that end users other than the owners see, separated by commas, as in "title, price". All others are
+	// private, including those that you add later, except for the key and the tenant. The empty string shows only those
+	// two. Sensitive values within a listed message stay private, unless you list it as in "address.*". Without this
+	// option, only sensitive values are private.
+	Shows *string `protobuf:"bytes,12,opt,name=shows,proto3,oneof" json:"shows,omitempty"`
+	// Replaced by `shows`. `rkcy gen` refuses it, and prints the equivalent.
 	Private []string `protobuf:"bytes,4,rep,name=private,proto3" json:"private,omitempty"`
 	// The handler's Visibility method restricts what `public`, `owner` and `tenant` allow. If none of them is set,
 	// the method alone decides.
@@ -457,7 +514,7 @@ type Visibility struct {
 	WriteRoles []string `protobuf:"bytes,9,rep,name=write_roles,json=writeRoles,proto3" json:"write_roles,omitempty"`
 	// Members who see the instance although they do not own it. It requires `owner`, and a Concern with `membership`.
 	Readers *Readers `protobuf:"bytes,10,opt,name=readers,proto3" json:"readers,omitempty"`
-	// Fields whose sensitive values are shown to every end user who sees the instance, instead of only to its owners.
+	// Replaced by `shows`, like `private`.
 	ShowSensitive []string `protobuf:"bytes,11,rep,name=show_sensitive,json=showSensitive,proto3" json:"show_sensitive,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -510,6 +567,13 @@ func (x *Visibility) GetOwner() []string {
 func (x *Visibility) GetTenant() string {
 	if x != nil {
 		return x.Tenant
+	}
+	return ""
+}
+
+func (x *Visibility) GetShows() string {
+	if x != nil && x.Shows != nil {
+		return *x.Shows
 	}
 	return ""
 }
@@ -1428,7 +1492,9 @@ type FunctionOptions struct {
 	Version uint32 `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"`
 	// The request's string or integer field that holds the partition key. The function then starts on the worker that
 	// owns its instances. It affects only speed.
-	PartitionKey  string `protobuf:"bytes,6,opt,name=partition_key,json=partitionKey,proto3" json:"partition_key,omitempty"`
+	PartitionKey string `protobuf:"bytes,6,opt,name=partition_key,json=partitionKey,proto3" json:"partition_key,omitempty"`
+	// Whose rights an internal function has. A program with methods for end users must set it for each such function.
+	Rights        Rights `protobuf:"varint,7,opt,name=rights,proto3,enum=rkcy.v1.Rights" json:"rights,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1503,6 +1569,13 @@ func (x *FunctionOptions) GetPartitionKey() string {
 		return x.PartitionKey
 	}
 	return ""
+}
+
+func (x *FunctionOptions) GetRights() Rights {
+	if x != nil {
+		return x.Rights
+	}
+	return Rights_RIGHTS_UNSPECIFIED
 }
 
 // EventOptions marks a message that handlers can publish to other programs.
@@ -1692,12 +1765,13 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"Membership\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x12\n" +
-	"\x04role\x18\x03 \x01(\tR\x04role\"\xc8\x02\n" +
+	"\x04role\x18\x03 \x01(\tR\x04role\"\xed\x02\n" +
 	"\n" +
 	"Visibility\x12\x16\n" +
 	"\x06public\x18\x01 \x01(\bR\x06public\x12\x14\n" +
 	"\x05owner\x18\x02 \x03(\tR\x05owner\x12\x16\n" +
-	"\x06tenant\x18\x03 \x01(\tR\x06tenant\x12\x18\n" +
+	"\x06tenant\x18\x03 \x01(\tR\x06tenant\x12\x19\n" +
+	"\x05shows\x18\f \x01(\tH\x00R\x05shows\x88\x01\x01\x12\x18\n" +
 	"\aprivate\x18\x04 \x03(\tR\aprivate\x12\x16\n" +
 	"\x06custom\x18\x05 \x01(\bR\x06custom\x12\x1a\n" +
 	"\bwritable\x18\x06 \x03(\tR\bwritable\x12\x1c\n" +
@@ -1707,7 +1781,8 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"writeRoles\x12*\n" +
 	"\areaders\x18\n" +
 	" \x01(\v2\x10.rkcy.v1.ReadersR\areaders\x12%\n" +
-	"\x0eshow_sensitive\x18\v \x03(\tR\rshowSensitive\"7\n" +
+	"\x0eshow_sensitive\x18\v \x03(\tR\rshowSensitiveB\b\n" +
+	"\x06_shows\"7\n" +
 	"\aReaders\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x14\n" +
 	"\x05roles\x18\x02 \x03(\tR\x05roles\"x\n" +
@@ -1774,16 +1849,23 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\rRejectedRetry\x12\x1e\n" +
 	"\x1aREJECTED_RETRY_UNSPECIFIED\x10\x00\x12\r\n" +
 	"\tNO_EFFECT\x10\x01\x12\t\n" +
-	"\x05STUCK\x10\x02\"\xce\x01\n" +
+	"\x05STUCK\x10\x02\"\xf7\x01\n" +
 	"\x0fFunctionOptions\x12\x12\n" +
 	"\x04saga\x18\x01 \x01(\bR\x04saga\x12\x1b\n" +
 	"\tread_only\x18\x02 \x01(\bR\breadOnly\x12\"\n" +
 	"\fcompensation\x18\x03 \x01(\tR\fcompensation\x12'\n" +
 	"\x0fno_compensation\x18\x04 \x01(\bR\x0enoCompensation\x12\x18\n" +
 	"\aversion\x18\x05 \x01(\rR\aversion\x12#\n" +
-	"\rpartition_key\x18\x06 \x01(\tR\fpartitionKey\"$\n" +
+	"\rpartition_key\x18\x06 \x01(\tR\fpartitionKey\x12'\n" +
+	"\x06rights\x18\a \x01(\x0e2\x0f.rkcy.v1.RightsR\x06rights\"$\n" +
 	"\fEventOptions\x12\x14\n" +
-	"\x05topic\x18\x01 \x01(\tR\x05topic*J\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic*8\n" +
+	"\x06Rights\x12\x16\n" +
+	"\x12RIGHTS_UNSPECIFIED\x10\x00\x12\n" +
+	"\n" +
+	"\x06CALLER\x10\x01\x12\n" +
+	"\n" +
+	"\x06SYSTEM\x10\x02*J\n" +
 	"\x04Crud\x12\x14\n" +
 	"\x10CRUD_UNSPECIFIED\x10\x00\x12\n" +
 	"\n" +
@@ -1814,64 +1896,66 @@ func file_rkcy_v1_options_proto_rawDescGZIP() []byte {
 	return file_rkcy_v1_options_proto_rawDescData
 }
 
-var file_rkcy_v1_options_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_rkcy_v1_options_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
 var file_rkcy_v1_options_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_rkcy_v1_options_proto_goTypes = []any{
-	(Crud)(0),                           // 0: rkcy.v1.Crud
-	(External_RejectedRetry)(0),         // 1: rkcy.v1.External.RejectedRetry
-	(*ConcernOptions)(nil),              // 2: rkcy.v1.ConcernOptions
-	(*Membership)(nil),                  // 3: rkcy.v1.Membership
-	(*Visibility)(nil),                  // 4: rkcy.v1.Visibility
-	(*Readers)(nil),                     // 5: rkcy.v1.Readers
-	(*Index)(nil),                       // 6: rkcy.v1.Index
-	(*Check)(nil),                       // 7: rkcy.v1.Check
-	(*SizeLimit)(nil),                   // 8: rkcy.v1.SizeLimit
-	(*Column)(nil),                      // 9: rkcy.v1.Column
-	(*Unique)(nil),                      // 10: rkcy.v1.Unique
-	(*ForeignKey)(nil),                  // 11: rkcy.v1.ForeignKey
-	(*FieldOptions)(nil),                // 12: rkcy.v1.FieldOptions
-	(*CommandsOptions)(nil),             // 13: rkcy.v1.CommandsOptions
-	(*CommandOptions)(nil),              // 14: rkcy.v1.CommandOptions
-	(*External)(nil),                    // 15: rkcy.v1.External
-	(*FunctionOptions)(nil),             // 16: rkcy.v1.FunctionOptions
-	(*EventOptions)(nil),                // 17: rkcy.v1.EventOptions
-	(*descriptorpb.MessageOptions)(nil), // 18: google.protobuf.MessageOptions
-	(*descriptorpb.FieldOptions)(nil),   // 19: google.protobuf.FieldOptions
-	(*descriptorpb.ServiceOptions)(nil), // 20: google.protobuf.ServiceOptions
-	(*descriptorpb.MethodOptions)(nil),  // 21: google.protobuf.MethodOptions
+	(Rights)(0),                         // 0: rkcy.v1.Rights
+	(Crud)(0),                           // 1: rkcy.v1.Crud
+	(External_RejectedRetry)(0),         // 2: rkcy.v1.External.RejectedRetry
+	(*ConcernOptions)(nil),              // 3: rkcy.v1.ConcernOptions
+	(*Membership)(nil),                  // 4: rkcy.v1.Membership
+	(*Visibility)(nil),                  // 5: rkcy.v1.Visibility
+	(*Readers)(nil),                     // 6: rkcy.v1.Readers
+	(*Index)(nil),                       // 7: rkcy.v1.Index
+	(*Check)(nil),                       // 8: rkcy.v1.Check
+	(*SizeLimit)(nil),                   // 9: rkcy.v1.SizeLimit
+	(*Column)(nil),                      // 10: rkcy.v1.Column
+	(*Unique)(nil),                      // 11: rkcy.v1.Unique
+	(*ForeignKey)(nil),                  // 12: rkcy.v1.ForeignKey
+	(*FieldOptions)(nil),                // 13: rkcy.v1.FieldOptions
+	(*CommandsOptions)(nil),             // 14: rkcy.v1.CommandsOptions
+	(*CommandOptions)(nil),              // 15: rkcy.v1.CommandOptions
+	(*External)(nil),                    // 16: rkcy.v1.External
+	(*FunctionOptions)(nil),             // 17: rkcy.v1.FunctionOptions
+	(*EventOptions)(nil),                // 18: rkcy.v1.EventOptions
+	(*descriptorpb.MessageOptions)(nil), // 19: google.protobuf.MessageOptions
+	(*descriptorpb.FieldOptions)(nil),   // 20: google.protobuf.FieldOptions
+	(*descriptorpb.ServiceOptions)(nil), // 21: google.protobuf.ServiceOptions
+	(*descriptorpb.MethodOptions)(nil),  // 22: google.protobuf.MethodOptions
 }
 var file_rkcy_v1_options_proto_depIdxs = []int32{
-	7,  // 0: rkcy.v1.ConcernOptions.check:type_name -> rkcy.v1.Check
-	10, // 1: rkcy.v1.ConcernOptions.unique:type_name -> rkcy.v1.Unique
-	11, // 2: rkcy.v1.ConcernOptions.foreign_key:type_name -> rkcy.v1.ForeignKey
-	6,  // 3: rkcy.v1.ConcernOptions.index:type_name -> rkcy.v1.Index
-	4,  // 4: rkcy.v1.ConcernOptions.visibility:type_name -> rkcy.v1.Visibility
-	8,  // 5: rkcy.v1.ConcernOptions.size_limit:type_name -> rkcy.v1.SizeLimit
-	3,  // 6: rkcy.v1.ConcernOptions.membership:type_name -> rkcy.v1.Membership
-	5,  // 7: rkcy.v1.Visibility.readers:type_name -> rkcy.v1.Readers
-	9,  // 8: rkcy.v1.FieldOptions.column:type_name -> rkcy.v1.Column
-	15, // 9: rkcy.v1.CommandOptions.external:type_name -> rkcy.v1.External
-	1,  // 10: rkcy.v1.External.rejected_retry:type_name -> rkcy.v1.External.RejectedRetry
-	18, // 11: rkcy.v1.concern:extendee -> google.protobuf.MessageOptions
-	18, // 12: rkcy.v1.event:extendee -> google.protobuf.MessageOptions
-	19, // 13: rkcy.v1.field:extendee -> google.protobuf.FieldOptions
-	20, // 14: rkcy.v1.commands:extendee -> google.protobuf.ServiceOptions
-	21, // 15: rkcy.v1.command:extendee -> google.protobuf.MethodOptions
-	21, // 16: rkcy.v1.function:extendee -> google.protobuf.MethodOptions
-	21, // 17: rkcy.v1.crud:extendee -> google.protobuf.MethodOptions
-	21, // 18: rkcy.v1.forward:extendee -> google.protobuf.MethodOptions
-	2,  // 19: rkcy.v1.concern:type_name -> rkcy.v1.ConcernOptions
-	17, // 20: rkcy.v1.event:type_name -> rkcy.v1.EventOptions
-	12, // 21: rkcy.v1.field:type_name -> rkcy.v1.FieldOptions
-	13, // 22: rkcy.v1.commands:type_name -> rkcy.v1.CommandsOptions
-	14, // 23: rkcy.v1.command:type_name -> rkcy.v1.CommandOptions
-	16, // 24: rkcy.v1.function:type_name -> rkcy.v1.FunctionOptions
-	0,  // 25: rkcy.v1.crud:type_name -> rkcy.v1.Crud
-	26, // [26:26] is the sub-list for method output_type
-	26, // [26:26] is the sub-list for method input_type
-	19, // [19:26] is the sub-list for extension type_name
-	11, // [11:19] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	8,  // 0: rkcy.v1.ConcernOptions.check:type_name -> rkcy.v1.Check
+	11, // 1: rkcy.v1.ConcernOptions.unique:type_name -> rkcy.v1.Unique
+	12, // 2: rkcy.v1.ConcernOptions.foreign_key:type_name -> rkcy.v1.ForeignKey
+	7,  // 3: rkcy.v1.ConcernOptions.index:type_name -> rkcy.v1.Index
+	5,  // 4: rkcy.v1.ConcernOptions.visibility:type_name -> rkcy.v1.Visibility
+	9,  // 5: rkcy.v1.ConcernOptions.size_limit:type_name -> rkcy.v1.SizeLimit
+	4,  // 6: rkcy.v1.ConcernOptions.membership:type_name -> rkcy.v1.Membership
+	6,  // 7: rkcy.v1.Visibility.readers:type_name -> rkcy.v1.Readers
+	10, // 8: rkcy.v1.FieldOptions.column:type_name -> rkcy.v1.Column
+	16, // 9: rkcy.v1.CommandOptions.external:type_name -> rkcy.v1.External
+	2,  // 10: rkcy.v1.External.rejected_retry:type_name -> rkcy.v1.External.RejectedRetry
+	0,  // 11: rkcy.v1.FunctionOptions.rights:type_name -> rkcy.v1.Rights
+	19, // 12: rkcy.v1.concern:extendee -> google.protobuf.MessageOptions
+	19, // 13: rkcy.v1.event:extendee -> google.protobuf.MessageOptions
+	20, // 14: rkcy.v1.field:extendee -> google.protobuf.FieldOptions
+	21, // 15: rkcy.v1.commands:extendee -> google.protobuf.ServiceOptions
+	22, // 16: rkcy.v1.command:extendee -> google.protobuf.MethodOptions
+	22, // 17: rkcy.v1.function:extendee -> google.protobuf.MethodOptions
+	22, // 18: rkcy.v1.crud:extendee -> google.protobuf.MethodOptions
+	22, // 19: rkcy.v1.forward:extendee -> google.protobuf.MethodOptions
+	3,  // 20: rkcy.v1.concern:type_name -> rkcy.v1.ConcernOptions
+	18, // 21: rkcy.v1.event:type_name -> rkcy.v1.EventOptions
+	13, // 22: rkcy.v1.field:type_name -> rkcy.v1.FieldOptions
+	14, // 23: rkcy.v1.commands:type_name -> rkcy.v1.CommandsOptions
+	15, // 24: rkcy.v1.command:type_name -> rkcy.v1.CommandOptions
+	17, // 25: rkcy.v1.function:type_name -> rkcy.v1.FunctionOptions
+	1,  // 26: rkcy.v1.crud:type_name -> rkcy.v1.Crud
+	27, // [27:27] is the sub-list for method output_type
+	27, // [27:27] is the sub-list for method input_type
+	20, // [20:27] is the sub-list for extension type_name
+	12, // [12:20] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_options_proto_init() }
@@ -1879,12 +1963,13 @@ func file_rkcy_v1_options_proto_init() {
 	if File_rkcy_v1_options_proto != nil {
 		return
 	}
+	file_rkcy_v1_options_proto_msgTypes[2].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_options_proto_rawDesc), len(file_rkcy_v1_options_proto_rawDesc)),
-			NumEnums:      2,
+			NumEnums:      3,
 			NumMessages:   16,
 			NumExtensions: 8,
 			NumServices:   0,

@@ -507,8 +507,8 @@ type Step struct {
 	OmittedPayloadBytes uint32 `protobuf:"varint,17,opt,name=omitted_payload_bytes,json=omittedPayloadBytes,proto3" json:"omitted_payload_bytes,omitempty"`
 	// The write rule does not apply; see docs/design/write-rule.md.
 	Trusted bool `protobuf:"varint,60,opt,name=trusted,proto3" json:"trusted,omitempty"`
-	// The step schedules a command that is trusted. This is not a part of the payload, so that a saga that is waiting replays
-	// unchanged when a release adds the mark.
+	// The step schedules a command that is trusted, or a function of the system. This is not a part of the payload, so that a
+	// saga that is waiting replays unchanged when a release adds the mark.
 	TrustsScheduled bool `protobuf:"varint,61,opt,name=trusts_scheduled,json=trustsScheduled,proto3" json:"trusts_scheduled,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -1026,6 +1026,9 @@ type Transaction struct {
 	OriginalDueMs int64 `protobuf:"varint,32,opt,name=original_due_ms,json=originalDueMs,proto3" json:"original_due_ms,omitempty"`
 	// The write rule applies. It is set for every end user, except in what release 0.1.0 has submitted.
 	Guarded bool `protobuf:"varint,60,opt,name=guarded,proto3" json:"guarded,omitempty"`
+	// A timer or a schedule runs a function of the system, or such a run has scheduled the transaction. No visibility rule
+	// applies, and the application sees no caller. The caller in the fields above only pays for it.
+	System bool `protobuf:"varint,61,opt,name=system,proto3" json:"system,omitempty"`
 	// 16 random bytes that seed the keys and random numbers of a function; empty if "call" is a command. Whoever knows
 	// them can predict those values, so no API returns them, and Response.txn omits them.
 	Secret        []byte `protobuf:"bytes,100,opt,name=secret,proto3" json:"secret,omitempty"`
@@ -1241,6 +1244,13 @@ func (x *Transaction) GetOriginalDueMs() int64 {
 func (x *Transaction) GetGuarded() bool {
 	if x != nil {
 		return x.Guarded
+	}
+	return false
+}
+
+func (x *Transaction) GetSystem() bool {
+	if x != nil {
+		return x.System
 	}
 	return false
 }
@@ -6280,7 +6290,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12\x12\n" +
 	"\x04busy\x18\x03 \x01(\bR\x04busy\x12\x1d\n" +
 	"\n" +
-	"asks_again\x18\x04 \x01(\bR\tasksAgain\"\xe5\a\n" +
+	"asks_again\x18\x04 \x01(\bR\tasksAgain\"\xfd\a\n" +
 	"\vTransaction\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12$\n" +
 	"\x0esubmit_time_ms\x18\x02 \x01(\x03R\fsubmitTimeMs\x12\x1f\n" +
@@ -6312,6 +6322,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\asharers\x18( \x03(\tR\asharers\x12&\n" +
 	"\x0foriginal_due_ms\x18  \x01(\x03R\roriginalDueMs\x12\x18\n" +
 	"\aguarded\x18< \x01(\bR\aguarded\x12\x16\n" +
+	"\x06system\x18= \x01(\bR\x06system\x12\x16\n" +
 	"\x06secret\x18d \x01(\fR\x06secret\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +

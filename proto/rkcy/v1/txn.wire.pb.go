@@ -1492,6 +1492,9 @@ func (m *Transaction) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe
 	if m.Guarded {
 		p = wire.Byte(wire.Fixed16(p, 0x03e0), byte(protowire.EncodeBool(m.Guarded)))
 	}
+	if m.System {
+		p = wire.Byte(wire.Fixed16(p, 0x03e8), byte(protowire.EncodeBool(m.System)))
+	}
 	if len(m.Secret) > 0 {
 		if p = wire.Bytes(wire.Fixed16(p, 0x06a2), end, m.Secret); p == nil {
 			return nil
@@ -1582,6 +1585,9 @@ func (m *Transaction) SizeWire(o wire.Mode) (n int) {
 		n += 2 + protowire.SizeBytes(len(e))
 	}
 	if m.Guarded {
+		n += 2 + 1
+	}
+	if m.System {
 		n += 2 + 1
 	}
 	if len(m.Secret) > 0 {
@@ -1843,6 +1849,11 @@ func (m *Transaction) mergeWire(h *wire.Heap, s string, o wire.Mode) *Transactio
 			m.Guarded, i = v != 0, after
 			t = wire.Peek(s, i)
 		}
+		if t == 0x03e8 {
+			v, after := wire.ReadNumber(s, i+2)
+			m.System, i = v != 0, after
+			t = wire.Peek(s, i)
+		}
 		if t == 0x06a2 {
 			m.Secret, i = h.ReadBytes(m.Secret, s, i+2, o)
 			t = wire.Peek(s, i)
@@ -1877,8 +1888,9 @@ func (m *Transaction) copyWire(h *wire.Heap, o wire.Mode) *Transaction {
 	c.Live = m.Live
 	c.OriginalDueMs = m.OriginalDueMs
 	c.Guarded = m.Guarded
+	c.System = m.System
 	if o.Examines() {
-		h.Count(18*len(m.Headers) + 7*len(m.KeptRoles) + 7*len(m.Sharers) + 174)
+		h.Count(18*len(m.Headers) + 7*len(m.KeptRoles) + 7*len(m.Sharers) + 177)
 		if c.Request != "" && !h.Examine(&c.Request, o) {
 			return nil
 		}
@@ -1983,6 +1995,7 @@ func (m *Transaction) equalWire(c *Transaction) bool {
 		m.OriginalDueMs == c.OriginalDueMs &&
 		slices.Equal(m.Sharers, c.Sharers) &&
 		m.Guarded == c.Guarded &&
+		m.System == c.System &&
 		string(m.Secret) == string(c.Secret) &&
 		string(m.unknownFields) == string(c.unknownFields)
 }

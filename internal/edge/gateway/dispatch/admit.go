@@ -6,6 +6,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -125,7 +127,8 @@ func (c *Calls) permit(r *RequestCtx) *status.Status {
 		if st := c.Identity.authorize(r.Target, r.Client); st != nil {
 			return st
 		}
-		if r.Target.Internal {
+		isScheduled := r.Target.System && r.Client.principal.Kind == auth.KindSchedule
+		if r.Target.Internal && !isScheduled {
 			return r.Target.InternalError()
 		}
 		c.development.apply(r)

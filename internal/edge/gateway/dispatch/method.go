@@ -49,6 +49,7 @@ type Method struct {
 	generated     bool      // the generator has implemented it
 	TakesPassword bool      // its request has a field for a password
 	Internal      bool      // clients may not call it
+	System        bool      // it is an internal function with the system's rights, which a schedule may call
 	Tunneled      bool      // other edges may call it
 	ReadOnly      bool      // it has no side effects
 	Subscription  bool      // the method is a subscription: a stream with no deadline
@@ -146,6 +147,8 @@ func NewMethod(d protoreflect.MethodDescriptor) (*Method, error) {
 		Internal:     options.GetInternal(), ReadOnly: httprule.IsReadOnly(d), Subscription: options.GetSubscription(),
 		Input: messageType(d.Input()), Output: messageType(d.Output()), Rules: httprule.All(d), Mask: httprule.MaskOf(d),
 	}
+	function, _ := proto.GetExtension(d.Options(), rkcyv1.E_Function).(*rkcyv1.FunctionOptions)
+	m.System = m.Internal && function.GetRights() == rkcyv1.Rights_SYSTEM
 	m.maxUserBytes = int(options.GetMaxRequestBytes())
 	m.ignoresUnknown = httprule.IgnoresUnknown(d)
 	m.TakesPassword = protowalk.HasField(d.Input(), sensitive.Password)

@@ -504,10 +504,9 @@ const file_credits_v1_credits_proto_rawDesc = "" +
 	"\x0fAccountCommands\x12.\n" +
 	"\x03Add\x12\x12.credits.v1.Amount\x1a\x13.credits.v1.Account\x12C\n" +
 	"\vPostBalance\x12\x12.credits.v1.Amount\x1a\x16.google.protobuf.Empty\"\b\xba\x86\x19\x04\"\x02\x18\x01\x1a\r\xb2\x86\x19\t\n" +
-	"\aAccount2\xb3\x02\n" +
-	"\x0eCreditsService\x12M\n" +
-	"\rRecordPayment\x12\x18.credits.v1.PaymentEvent\x1a\x16.google.protobuf.Empty\"\n" +
-	"ʆ\x19\x00\xf2\x86\x19\x02\b\x01\x12<\n" +
+	"\aAccount2\xb5\x02\n" +
+	"\x0eCreditsService\x12O\n" +
+	"\rRecordPayment\x12\x18.credits.v1.PaymentEvent\x1a\x16.google.protobuf.Empty\"\fʆ\x19\x028\x02\xf2\x86\x19\x02\b\x01\x12<\n" +
 	"\x05Spend\x12\x18.credits.v1.SpendRequest\x1a\x13.credits.v1.Account\"\x04ʆ\x19\x00\x12C\n" +
 	"\tCreateKey\x12\x1c.credits.v1.CreateKeyRequest\x1a\x12.credits.v1.Secret\"\x04ʆ\x19\x00\x12O\n" +
 	"\rDeleteAccount\x12 .credits.v1.DeleteAccountRequest\x1a\x16.google.protobuf.Empty\"\x04ʆ\x19\x00BPZNgithub.com/rocketcycle/rocketcycle/examples/recipes/proto/credits/v1;creditsv1b\x06proto3"

@@ -704,7 +704,7 @@ func StatementMapping() rkcyimpl.Mapping {
 
 // CreditsServiceRecordPayment returns a step that calls the function RecordPayment.
 func CreditsServiceRecordPayment(in *PaymentEvent) txn.TypedStep[*emptypb.Empty] {
-	return txn.Invoke[*emptypb.Empty](txn.Function{Name: "credits.v1.CreditsService.RecordPayment"}, in)
+	return txn.Invoke[*emptypb.Empty](txn.Function{Name: "credits.v1.CreditsService.RecordPayment", System: true}, in)
 }
 
 // CreditsServiceSpend returns a step that calls the function Spend.
@@ -749,6 +749,7 @@ func NewCreditsService(h CreditsServiceHandler) service.Definition {
 		txn.NewFunction("credits.v1.CreditsService.CreateKey", h.CreateKey),
 		txn.NewFunction("credits.v1.CreditsService.DeleteAccount", h.DeleteAccount),
 	}
+	d.Functions[0].System = true // RecordPayment
 	return d
 }
 
@@ -757,6 +758,10 @@ type creditsServiceEdge struct {
 	UnimplementedCreditsServiceServer
 	handler CreditsServiceHandler
 	runner  txn.Runner
+}
+
+func (*creditsServiceEdge) stepRecordPayment(in *PaymentEvent) (none txn.TypedStep[*emptypb.Empty], _ error) {
+	return CreditsServiceRecordPayment(in), nil
 }
 
 func (s *creditsServiceEdge) Spend(ctx context.Context, in *SpendRequest) (*Account, error) {
@@ -786,6 +791,7 @@ func (*creditsServiceEdge) stepDeleteAccount(in *DeleteAccountRequest) (none txn
 // RkcyMethods implements rkcyimpl.Service.
 func (s *creditsServiceEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
 	return s.runner, map[string]rkcyimpl.Method{
+		"RecordPayment": rkcyimpl.NewMethod(s.stepRecordPayment, true),
 		"Spend":         rkcyimpl.NewMethod(s.stepSpend, true),
 		"CreateKey":     rkcyimpl.NewMethod(s.stepCreateKey, true),
 		"DeleteAccount": rkcyimpl.NewMethod(s.stepDeleteAccount, true),

@@ -825,7 +825,7 @@ const file_rpg_v1_model_proto_rawDesc = "" +
 	"\tfaction_2\x18\x04 \x01(\x03R\bfaction2\"8\n" +
 	"\x04Item\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12 \n" +
-	"\vdescription\x18\x02 \x01(\tR\vdescription\"\xc7\x02\n" +
+	"\vdescription\x18\x02 \x01(\tR\vdescription\"\xda\x02\n" +
 	"\tCharacter\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12+\n" +
 	"\tplayer_id\x18\x02 \x01(\tB\x0e\xaa\x86\x19\n" +
@@ -834,7 +834,7 @@ const file_rpg_v1_model_proto_rawDesc = "" +
 	"\x06active\x18\x04 \x01(\bR\x06active\x12,\n" +
 	"\bcurrency\x18\x05 \x01(\v2\x10.rpg.v1.CurrencyR\bcurrency\x12\"\n" +
 	"\x05items\x18\x06 \x03(\v2\f.rpg.v1.ItemR\x05items\x12\x14\n" +
-	"\x05owner\x18\a \x01(\tR\x05owner:Y\xa2\x86\x19UJ\x12currency.gold descJ\x05owner\x82\x017\b\x01\x12\x05owner\"\bcurrency\"\x05items2\tplayer_id2\bfullname2\x06active\"\x80\x01\n" +
+	"\x05owner\x18\a \x01(\tR\x05owner:l\xa2\x86\x19hJ\x12currency.gold descJ\x05owner\x82\x01J\b\x01\x12\x05owner2\tplayer_id2\bfullname2\x06activeb\"player_id, fullname, active, owner\"\x80\x01\n" +
 	"\tTradeSide\x12!\n" +
 	"\fcharacter_id\x18\x01 \x01(\tR\vcharacterId\x12,\n" +
 	"\bcurrency\x18\x02 \x01(\v2\x10.rpg.v1.CurrencyR\bcurrency\x12\"\n" +

@@ -355,7 +355,7 @@ const file_teller_teller_proto_rawDesc = "" +
 	"\vMoveRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\tR\x02to\x12.\n" +
-	"\x06amount\x18\x03 \x01(\v2\x16.golden.account.AmountR\x06amount2\xca\b\n" +
+	"\x06amount\x18\x03 \x01(\v2\x16.golden.account.AmountR\x06amount2\xcc\b\n" +
 	"\x06Teller\x12E\n" +
 	"\x06Create\x12\x1c.golden.teller.CreateRequest\x1a\x17.golden.account.Account\"\x04І\x19\x01\x129\n" +
 	"\x04Read\x12\x12.golden.teller.Key\x1a\x17.golden.account.Account\"\x04І\x19\x02\x12E\n" +
@@ -366,8 +366,8 @@ const file_teller_teller_proto_rawDesc = "" +
 	"\x06Credit\x12\x1c.golden.teller.CreditRequest\x1a\x17.golden.account.Account\"!چ\x19\x1dgolden.account.Account.Credit\x12_\n" +
 	"\x05Debit\x12\x1b.golden.teller.DebitRequest\x1a\x17.golden.account.Account\" چ\x19\x1cgolden.account.Account.Debit\x12_\n" +
 	"\x04Move\x12\x1a.golden.teller.MoveRequest\x1a\x17.golden.account.Account\"\"ʆ\x19\n" +
-	"\x1a\bMoveBack\x82\xd3\xe4\x93\x02\x0e:\x01*\"\t/v1/moves\x12M\n" +
-	"\bMoveBack\x12\x1a.golden.teller.MoveRequest\x1a\x17.golden.account.Account\"\fʆ\x19\x02 \x01\xf2\x86\x19\x02\b\x01\x12V\n" +
+	"\x1a\bMoveBack\x82\xd3\xe4\x93\x02\x0e:\x01*\"\t/v1/moves\x12O\n" +
+	"\bMoveBack\x12\x1a.golden.teller.MoveRequest\x1a\x17.golden.account.Account\"\x0eʆ\x19\x04 \x018\x02\xf2\x86\x19\x02\b\x01\x12V\n" +
 	"\aBalance\x12\x12.golden.teller.Key\x1a\x16.golden.account.Amount\"\x1fʆ\x19\x02\x10\x01\x82\xd3\xe4\x93\x02\x13\x12\x11/v1/balances/{id}\x12J\n" +
 	"\tMoveTwice\x12\x1a.golden.teller.MoveRequest\x1a\x17.golden.account.Account\"\bʆ\x19\x04\b\x01(\x02\x123\n" +
 	"\x05Audit\x12\x12.golden.teller.Key\x1a\x16.golden.account.Amount\x129\n" +

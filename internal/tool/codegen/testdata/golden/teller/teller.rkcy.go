@@ -24,7 +24,7 @@ func TellerMove(in *MoveRequest) txn.TypedStep[*account.Account] {
 
 // TellerMoveBack returns a step that calls the function MoveBack.
 func TellerMoveBack(in *MoveRequest) txn.TypedStep[*account.Account] {
-	return txn.Invoke[*account.Account](txn.Function{Name: "golden.teller.Teller.MoveBack"}, in).WithoutCompensation()
+	return txn.Invoke[*account.Account](txn.Function{Name: "golden.teller.Teller.MoveBack", System: true}, in).WithoutCompensation()
 }
 
 // TellerBalance returns a step that calls the function Balance.
@@ -78,6 +78,7 @@ func NewTeller(h TellerHandler) service.Definition {
 		txn.NewFunction("golden.teller.Teller.Balance", h.Balance),
 		txn.NewSaga("golden.teller.Teller.MoveTwice", h.MoveTwice),
 	}
+	d.Functions[2].System = true   // MoveBack
 	d.Functions[3].ReadOnly = true // Balance
 	d.Functions[4].Version = 2     // MoveTwice
 	return d
@@ -191,6 +192,10 @@ func (*tellerEdge) stepMove(in *MoveRequest) (none txn.TypedStep[*account.Accoun
 	return TellerMove(in), nil
 }
 
+func (*tellerEdge) stepMoveBack(in *MoveRequest) (none txn.TypedStep[*account.Account], _ error) {
+	return TellerMoveBack(in), nil
+}
+
 func (s *tellerEdge) Balance(ctx context.Context, in *Key) (*account.Amount, error) {
 	return rkcyimpl.Run(ctx, s.runner, s.stepBalance, in)
 }
@@ -234,6 +239,7 @@ func (s *tellerEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
 		"Credit":     rkcyimpl.NewMethod(s.stepCredit, false),
 		"Debit":      rkcyimpl.NewMethod(s.stepDebit, false),
 		"Move":       rkcyimpl.NewMethod(s.stepMove, true),
+		"MoveBack":   rkcyimpl.NewMethod(s.stepMoveBack, true),
 		"Balance":    rkcyimpl.NewMethod(s.stepBalance, true),
 		"MoveTwice":  rkcyimpl.NewMethod(s.stepMoveTwice, true),
 	}

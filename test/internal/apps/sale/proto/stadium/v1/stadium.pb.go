@@ -1295,7 +1295,7 @@ const file_stadium_v1_stadium_proto_rawDesc = "" +
 	"\x06Charge\x12\x10.stadium.v1.Card\x1a\x13.stadium.v1.Payment\"\x13\xba\x86\x19\x0f\x12\x06Refund\"\x05\n" +
 	"\x0320s\x129\n" +
 	"\x06Refund\x12\x10.stadium.v1.Card\x1a\x13.stadium.v1.Payment\"\b\xba\x86\x19\x04\x18\x01\"\x00\x1a\v\xb2\x86\x19\a\n" +
-	"\x05Order2\xeb\x03\n" +
+	"\x05Order2\xef\x03\n" +
 	"\x0eStadiumService\x129\n" +
 	"\vCreateEvent\x12\x11.stadium.v1.Event\x1a\x11.stadium.v1.Event\"\x04І\x19\x01\x12F\n" +
 	"\n" +
@@ -1304,10 +1304,9 @@ const file_stadium_v1_stadium_proto_rawDesc = "" +
 	"ʆ\x19\x00\xf2\x86\x19\x020\x01\x12G\n" +
 	"\fJoinWaitlist\x12\x18.stadium.v1.SeatsRequest\x1a\x11.stadium.v1.Place\"\n" +
 	"ʆ\x19\x00\xf2\x86\x19\x020\x01\x12H\n" +
-	"\bCheckout\x12\x1b.stadium.v1.CheckoutRequest\x1a\x11.stadium.v1.Order\"\fʆ\x19\x02\b\x01\xf2\x86\x19\x020\x01\x12?\n" +
-	"\aConfirm\x12\x13.stadium.v1.Payment\x1a\x11.stadium.v1.Order\"\fʆ\x19\x02 \x01\xf2\x86\x19\x02\b\x01\x12A\n" +
-	"\x06Expire\x12\x18.stadium.v1.OrderRequest\x1a\x11.stadium.v1.Order\"\n" +
-	"ʆ\x19\x00\xf2\x86\x19\x02\b\x01BWZUgithub.com/rocketcycle/rocketcycle/test/internal/apps/sale/proto/stadium/v1;stadiumv1b\x06proto3"
+	"\bCheckout\x12\x1b.stadium.v1.CheckoutRequest\x1a\x11.stadium.v1.Order\"\fʆ\x19\x02\b\x01\xf2\x86\x19\x020\x01\x12A\n" +
+	"\aConfirm\x12\x13.stadium.v1.Payment\x1a\x11.stadium.v1.Order\"\x0eʆ\x19\x04 \x018\x01\xf2\x86\x19\x02\b\x01\x12C\n" +
+	"\x06Expire\x12\x18.stadium.v1.OrderRequest\x1a\x11.stadium.v1.Order\"\fʆ\x19\x028\x02\xf2\x86\x19\x02\b\x01BWZUgithub.com/rocketcycle/rocketcycle/test/internal/apps/sale/proto/stadium/v1;stadiumv1b\x06proto3"
 
 var (
 	file_stadium_v1_stadium_proto_rawDescOnce sync.Once

@@ -1756,7 +1756,7 @@ func StadiumServiceConfirm(in *Payment) txn.TypedStep[*Order] {
 
 // StadiumServiceExpire returns a step that calls the function Expire.
 func StadiumServiceExpire(in *OrderRequest) txn.TypedStep[*Order] {
-	return txn.Invoke[*Order](txn.Function{Name: "stadium.v1.StadiumService.Expire"}, in)
+	return txn.Invoke[*Order](txn.Function{Name: "stadium.v1.StadiumService.Expire", System: true}, in)
 }
 
 // StadiumServiceHandler implements StadiumService. Its methods are called concurrently. A method that takes
@@ -1795,6 +1795,7 @@ func NewStadiumService(h StadiumServiceHandler) service.Definition {
 		txn.NewFunction("stadium.v1.StadiumService.Confirm", h.Confirm),
 		txn.NewFunction("stadium.v1.StadiumService.Expire", h.Expire),
 	}
+	d.Functions[6].System = true // Expire
 	return d
 }
 
@@ -1845,6 +1846,10 @@ func (*stadiumServiceEdge) stepCheckout(in *CheckoutRequest) (none txn.TypedStep
 	return StadiumServiceCheckout(in), nil
 }
 
+func (*stadiumServiceEdge) stepExpire(in *OrderRequest) (none txn.TypedStep[*Order], _ error) {
+	return StadiumServiceExpire(in), nil
+}
+
 // RkcyMethods implements rkcyimpl.Service.
 func (s *stadiumServiceEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
 	return s.runner, map[string]rkcyimpl.Method{
@@ -1853,5 +1858,6 @@ func (s *stadiumServiceEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Meth
 		"Hold":         rkcyimpl.NewMethod(s.stepHold, true),
 		"JoinWaitlist": rkcyimpl.NewMethod(s.stepJoinWaitlist, true),
 		"Checkout":     rkcyimpl.NewMethod(s.stepCheckout, true),
+		"Expire":       rkcyimpl.NewMethod(s.stepExpire, true),
 	}
 }

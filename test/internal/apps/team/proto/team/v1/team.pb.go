@@ -638,7 +638,7 @@ const file_team_v1_team_proto_rawDesc = "" +
 	"\x05Quote\x12\f.team.v1.Ref\x1a\f.team.v1.Doc\x12.\n" +
 	"\x04Mail\x12\f.team.v1.Ref\x1a\f.team.v1.Ref\"\n" +
 	"\xba\x86\x19\x06\x18\x01\"\x020\x02\x1a\t\xb2\x86\x19\x05\n" +
-	"\x03Doc2\xef\b\n" +
+	"\x03Doc2\xae\t\n" +
 	"\x04Team\x12B\n" +
 	"\x05Found\x12\f.team.v1.Org\x1a\f.team.v1.Org\"\x1dʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/orgs\x12\\\n" +
 	"\x06Invite\x12\x13.team.v1.Invitation\x1a\x17.team.v1.InvitationCode\"$ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x14:\x01*\"\x0f/v1/invitations\x12T\n" +
@@ -648,9 +648,9 @@ const file_team_v1_team_proto_rawDesc = "" +
 	"\x05Leave\x12\f.team.v1.Ref\x1a\x0f.team.v1.Member\"%ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x15\"\x13/v1/orgs/{id}:leave\x12G\n" +
 	"\bDissolve\x12\f.team.v1.Ref\x1a\f.team.v1.Org\"\x1fʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x0f*\r/v1/orgs/{id}\x125\n" +
 	"\vDeleteTasks\x12\f.team.v1.Ref\x1a\f.team.v1.Ref\"\n" +
-	"ʆ\x19\x00\xf2\x86\x19\x020\x01\x129\n" +
-	"\x0fDeleteTaskBatch\x12\f.team.v1.Ref\x1a\f.team.v1.Ref\"\n" +
-	"ʆ\x19\x00\xf2\x86\x19\x02\b\x01\x12/\n" +
+	"ʆ\x19\x00\xf2\x86\x19\x020\x01\x12;\n" +
+	"\x0fDeleteTaskBatch\x12\f.team.v1.Ref\x1a\f.team.v1.Ref\"\fʆ\x19\x028\x01\xf2\x86\x19\x02\b\x01\x12;\n" +
+	"\vCloseSeason\x12\f.team.v1.Ref\x1a\x10.team.v1.Invoice\"\fʆ\x19\x028\x02\xf2\x86\x19\x02\b\x01\x12/\n" +
 	"\tImprovise\x12\f.team.v1.Ref\x1a\f.team.v1.Ref\"\x06\xf2\x86\x19\x020\x01\x12F\n" +
 	"\tCreateDoc\x12\f.team.v1.Doc\x1a\f.team.v1.Doc\"\x1dІ\x19\x01\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/docs\x12R\n" +
 	"\vReadInvoice\x12\f.team.v1.Ref\x1a\x10.team.v1.Invoice\"#І\x19\x02\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x13\x12\x11/v1/invoices/{id}\x12K\n" +
@@ -700,31 +700,33 @@ var file_team_v1_team_proto_depIdxs = []int32{
 	8,  // 12: team.v1.Team.Dissolve:input_type -> team.v1.Ref
 	8,  // 13: team.v1.Team.DeleteTasks:input_type -> team.v1.Ref
 	8,  // 14: team.v1.Team.DeleteTaskBatch:input_type -> team.v1.Ref
-	8,  // 15: team.v1.Team.Improvise:input_type -> team.v1.Ref
-	5,  // 16: team.v1.Team.CreateDoc:input_type -> team.v1.Doc
-	8,  // 17: team.v1.Team.ReadInvoice:input_type -> team.v1.Ref
-	8,  // 18: team.v1.Team.Gather:input_type -> team.v1.Ref
-	8,  // 19: team.v1.Team.Board:input_type -> team.v1.Ref
-	8,  // 20: team.v1.Team.Follow:input_type -> team.v1.Ref
-	5,  // 21: team.v1.DocCommands.Quote:output_type -> team.v1.Doc
-	8,  // 22: team.v1.DocCommands.Mail:output_type -> team.v1.Ref
-	1,  // 23: team.v1.Team.Found:output_type -> team.v1.Org
-	4,  // 24: team.v1.Team.Invite:output_type -> team.v1.InvitationCode
-	2,  // 25: team.v1.Team.Accept:output_type -> team.v1.Member
-	2,  // 26: team.v1.Team.SetRole:output_type -> team.v1.Member
-	2,  // 27: team.v1.Team.Remove:output_type -> team.v1.Member
-	2,  // 28: team.v1.Team.Leave:output_type -> team.v1.Member
-	1,  // 29: team.v1.Team.Dissolve:output_type -> team.v1.Org
-	8,  // 30: team.v1.Team.DeleteTasks:output_type -> team.v1.Ref
-	8,  // 31: team.v1.Team.DeleteTaskBatch:output_type -> team.v1.Ref
-	8,  // 32: team.v1.Team.Improvise:output_type -> team.v1.Ref
-	5,  // 33: team.v1.Team.CreateDoc:output_type -> team.v1.Doc
-	7,  // 34: team.v1.Team.ReadInvoice:output_type -> team.v1.Invoice
-	9,  // 35: team.v1.Team.Gather:output_type -> team.v1.Folder
-	9,  // 36: team.v1.Team.Board:output_type -> team.v1.Folder
-	9,  // 37: team.v1.Team.Follow:output_type -> team.v1.Folder
-	21, // [21:38] is the sub-list for method output_type
-	4,  // [4:21] is the sub-list for method input_type
+	8,  // 15: team.v1.Team.CloseSeason:input_type -> team.v1.Ref
+	8,  // 16: team.v1.Team.Improvise:input_type -> team.v1.Ref
+	5,  // 17: team.v1.Team.CreateDoc:input_type -> team.v1.Doc
+	8,  // 18: team.v1.Team.ReadInvoice:input_type -> team.v1.Ref
+	8,  // 19: team.v1.Team.Gather:input_type -> team.v1.Ref
+	8,  // 20: team.v1.Team.Board:input_type -> team.v1.Ref
+	8,  // 21: team.v1.Team.Follow:input_type -> team.v1.Ref
+	5,  // 22: team.v1.DocCommands.Quote:output_type -> team.v1.Doc
+	8,  // 23: team.v1.DocCommands.Mail:output_type -> team.v1.Ref
+	1,  // 24: team.v1.Team.Found:output_type -> team.v1.Org
+	4,  // 25: team.v1.Team.Invite:output_type -> team.v1.InvitationCode
+	2,  // 26: team.v1.Team.Accept:output_type -> team.v1.Member
+	2,  // 27: team.v1.Team.SetRole:output_type -> team.v1.Member
+	2,  // 28: team.v1.Team.Remove:output_type -> team.v1.Member
+	2,  // 29: team.v1.Team.Leave:output_type -> team.v1.Member
+	1,  // 30: team.v1.Team.Dissolve:output_type -> team.v1.Org
+	8,  // 31: team.v1.Team.DeleteTasks:output_type -> team.v1.Ref
+	8,  // 32: team.v1.Team.DeleteTaskBatch:output_type -> team.v1.Ref
+	7,  // 33: team.v1.Team.CloseSeason:output_type -> team.v1.Invoice
+	8,  // 34: team.v1.Team.Improvise:output_type -> team.v1.Ref
+	5,  // 35: team.v1.Team.CreateDoc:output_type -> team.v1.Doc
+	7,  // 36: team.v1.Team.ReadInvoice:output_type -> team.v1.Invoice
+	9,  // 37: team.v1.Team.Gather:output_type -> team.v1.Folder
+	9,  // 38: team.v1.Team.Board:output_type -> team.v1.Folder
+	9,  // 39: team.v1.Team.Follow:output_type -> team.v1.Folder
+	22, // [22:40] is the sub-list for method output_type
+	4,  // [4:22] is the sub-list for method input_type
 	4,  // [4:4] is the sub-list for extension type_name
 	4,  // [4:4] is the sub-list for extension extendee
 	0,  // [0:4] is the sub-list for field type_name

@@ -1522,6 +1522,13 @@ func TeamDeleteTaskBatch(in *Ref) txn.TypedStep[*Ref] {
 	return txn.Invoke[*Ref](txn.Function{Name: "team.v1.Team.DeleteTaskBatch"}, in)
 }
 
+// TeamCloseSeason returns a step that calls the function CloseSeason.
+//
+// Writes the name of its caller into an invoice.
+func TeamCloseSeason(in *Ref) txn.TypedStep[*Invoice] {
+	return txn.Invoke[*Invoice](txn.Function{Name: "team.v1.Team.CloseSeason", System: true}, in)
+}
+
 // TeamGather returns a step that calls the function Gather.
 //
 // Returns a tenant's plan and invoice, without checking the caller.
@@ -1553,6 +1560,8 @@ type TeamHandler interface {
 	// Deletes all tasks of an organization.
 	DeleteTasks(tx txn.Tx, in *Ref) (*Ref, error)
 	DeleteTaskBatch(tx txn.Tx, in *Ref) (*Ref, error)
+	// Writes the name of its caller into an invoice.
+	CloseSeason(tx txn.Tx, in *Ref) (*Invoice, error)
 	// Runs a script of the test in the edge.
 	Improvise(ctx context.Context, runner txn.Runner, in *Ref) (*Ref, error)
 	// Returns a tenant's plan and invoice, without checking the caller.
@@ -1591,10 +1600,12 @@ func NewTeam(h TeamHandler) service.Definition {
 		txn.NewFunction("team.v1.Team.Dissolve", h.Dissolve),
 		txn.NewFunction("team.v1.Team.DeleteTasks", h.DeleteTasks),
 		txn.NewFunction("team.v1.Team.DeleteTaskBatch", h.DeleteTaskBatch),
+		txn.NewFunction("team.v1.Team.CloseSeason", h.CloseSeason),
 		txn.NewFunction("team.v1.Team.Gather", h.Gather),
 		txn.NewFunction("team.v1.Team.Board", h.Board),
 	}
-	d.Functions[10].ReadOnly = true // Board
+	d.Functions[9].System = true    // CloseSeason
+	d.Functions[11].ReadOnly = true // Board
 	return d
 }
 
@@ -1669,6 +1680,10 @@ func (*teamEdge) stepDeleteTasks(in *Ref) (none txn.TypedStep[*Ref], _ error) {
 	return TeamDeleteTasks(in), nil
 }
 
+func (*teamEdge) stepCloseSeason(in *Ref) (none txn.TypedStep[*Invoice], _ error) {
+	return TeamCloseSeason(in), nil
+}
+
 func (s *teamEdge) Improvise(ctx context.Context, in *Ref) (*Ref, error) {
 	return s.handler.Improvise(ctx, s.runner, in)
 }
@@ -1729,6 +1744,7 @@ func (s *teamEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
 		"Leave":       rkcyimpl.NewMethod(s.stepLeave, true),
 		"Dissolve":    rkcyimpl.NewMethod(s.stepDissolve, true),
 		"DeleteTasks": rkcyimpl.NewMethod(s.stepDeleteTasks, true),
+		"CloseSeason": rkcyimpl.NewMethod(s.stepCloseSeason, true),
 		"CreateDoc":   rkcyimpl.NewMethod(s.stepCreateDoc, false),
 		"ReadInvoice": rkcyimpl.NewMethod(s.stepReadInvoice, false),
 		"Gather":      rkcyimpl.NewMethod(s.stepGather, true),

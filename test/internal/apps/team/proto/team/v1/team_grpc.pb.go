@@ -172,6 +172,7 @@ const (
 	Team_Dissolve_FullMethodName        = "/team.v1.Team/Dissolve"
 	Team_DeleteTasks_FullMethodName     = "/team.v1.Team/DeleteTasks"
 	Team_DeleteTaskBatch_FullMethodName = "/team.v1.Team/DeleteTaskBatch"
+	Team_CloseSeason_FullMethodName     = "/team.v1.Team/CloseSeason"
 	Team_Improvise_FullMethodName       = "/team.v1.Team/Improvise"
 	Team_CreateDoc_FullMethodName       = "/team.v1.Team/CreateDoc"
 	Team_ReadInvoice_FullMethodName     = "/team.v1.Team/ReadInvoice"
@@ -198,6 +199,8 @@ type TeamClient interface {
 	// Deletes all tasks of an organization.
 	DeleteTasks(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Ref, error)
 	DeleteTaskBatch(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Ref, error)
+	// Writes the name of its caller into an invoice.
+	CloseSeason(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Invoice, error)
 	// Runs a script of the test in the edge.
 	Improvise(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Ref, error)
 	CreateDoc(ctx context.Context, in *Doc, opts ...grpc.CallOption) (*Doc, error)
@@ -308,6 +311,16 @@ func (c *teamClient) DeleteTaskBatch(ctx context.Context, in *Ref, opts ...grpc.
 	return out, nil
 }
 
+func (c *teamClient) CloseSeason(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Invoice, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Invoice)
+	err := c.cc.Invoke(ctx, Team_CloseSeason_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *teamClient) Improvise(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Ref, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Ref)
@@ -395,6 +408,8 @@ type TeamServer interface {
 	// Deletes all tasks of an organization.
 	DeleteTasks(context.Context, *Ref) (*Ref, error)
 	DeleteTaskBatch(context.Context, *Ref) (*Ref, error)
+	// Writes the name of its caller into an invoice.
+	CloseSeason(context.Context, *Ref) (*Invoice, error)
 	// Runs a script of the test in the edge.
 	Improvise(context.Context, *Ref) (*Ref, error)
 	CreateDoc(context.Context, *Doc) (*Doc, error)
@@ -441,6 +456,9 @@ func (UnimplementedTeamServer) DeleteTasks(context.Context, *Ref) (*Ref, error) 
 }
 func (UnimplementedTeamServer) DeleteTaskBatch(context.Context, *Ref) (*Ref, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteTaskBatch not implemented")
+}
+func (UnimplementedTeamServer) CloseSeason(context.Context, *Ref) (*Invoice, error) {
+	return nil, status.Error(codes.Unimplemented, "method CloseSeason not implemented")
 }
 func (UnimplementedTeamServer) Improvise(context.Context, *Ref) (*Ref, error) {
 	return nil, status.Error(codes.Unimplemented, "method Improvise not implemented")
@@ -643,6 +661,24 @@ func _Team_DeleteTaskBatch_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Team_CloseSeason_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Ref)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TeamServer).CloseSeason(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Team_CloseSeason_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TeamServer).CloseSeason(ctx, req.(*Ref))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Team_Improvise_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(Ref)
 	if err := dec(in); err != nil {
@@ -786,6 +822,10 @@ var Team_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "DeleteTaskBatch",
 			Handler:    _Team_DeleteTaskBatch_Handler,
+		},
+		{
+			MethodName: "CloseSeason",
+			Handler:    _Team_CloseSeason_Handler,
 		},
 		{
 			MethodName: "Improvise",

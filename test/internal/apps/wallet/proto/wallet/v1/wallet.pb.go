@@ -464,7 +464,7 @@ var File_wallet_v1_wallet_proto protoreflect.FileDescriptor
 
 const file_wallet_v1_wallet_proto_rawDesc = "" +
 	"\n" +
-	"\x16wallet/v1/wallet.proto\x12\twallet.v1\x1a\x1cgoogle/api/annotations.proto\x1a google/protobuf/field_mask.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"\x82\x02\n" +
+	"\x16wallet/v1/wallet.proto\x12\twallet.v1\x1a\x1cgoogle/api/annotations.proto\x1a google/protobuf/field_mask.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"\xa8\x02\n" +
 	"\x06Wallet\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x1d\n" +
 	"\n" +
@@ -472,8 +472,8 @@ const file_wallet_v1_wallet_proto_rawDesc = "" +
 	"\rbalance_cents\x18\x03 \x01(\x03B\x020\x02R\fbalanceCents\x12\x1b\n" +
 	"\x05label\x18\x04 \x01(\tR\fdisplayTitle\x12\x19\n" +
 	"\vsecret_note\x18\x05 \x01(\tR\x04memo\x12:\n" +
-	"\x0fspending_limits\x18\x06 \x01(\v2\x11.wallet.v1.LimitsR\x0espendingLimits:$\xa2\x86\x19 \x82\x01\x1d\b\x01\x12\n" +
-	"owner_name\"\vsecret_note8\x01\"@\n" +
+	"\x0fspending_limits\x18\x06 \x01(\v2\x11.wallet.v1.LimitsR\x0espendingLimits:J\xa2\x86\x19F\x82\x01C\b\x01\x12\n" +
+	"owner_name8\x01b1owner_name, balance_cents, label, spending_limits\"@\n" +
 	"\x06Limits\x12\x1b\n" +
 	"\aper_day\x18\x01 \x01(\x03B\x020\x02R\x06perDay\x12\x19\n" +
 	"\bper_year\x18\x02 \x01(\x03R\aperYear\"\x1e\n" +
