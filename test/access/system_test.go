@@ -1,6 +1,8 @@
 package access
 
 import (
+	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -113,4 +115,27 @@ schedules: [{name: season, cron: "0 3 * * *", time_zone: UTC, missed: once, meth
 	if gateway.CheckCall(method, nil, false) == nil || gateway.CheckCall("team.v1.Team/DeleteTaskBatch", nil, true) == nil {
 		t.Error("a source may call a function of the system, or a schedule another internal one")
 	}
+}
+
+func TestUserCannotStopTheSystemByFillingHerQuota(t *testing.T) {
+	payout := signer("Payout", false)
+	later := concerntest.Epoch().Add(99 * time.Hour)
+	settle := txn.NewFunction("Settle", func(tx txn.Tx, in *officev1.Ref) (*officev1.Ref, error) {
+		officev1.Notes(tx).ScheduleCall("ann", "payout", callOn(payout, "ann").At(later))
+		return in, nil
+	})
+	settle.System = true
+	r := newDesks(t, settle, payout)
+	wantCode(t, runAs(t, r, bobOfAcme, trusted(inAnHour("ann", callOn(settle, "ann")))), allowed)
+	timers := 0
+	for _, size := range []int{50000, 2000, 1} {
+		var err error
+		for ; err == nil; timers++ {
+			filler := callOn(payout, strings.Repeat("x", size)).At(later.Add(24 * time.Hour))
+			err = runAs(t, r, bobOfAcme, txn.ScheduleCall(officev1.NoteConcern, "bob", strconv.Itoa(timers), filler).Step)
+		}
+		wantCode(t, err, errcode.ResourceExhausted)
+	}
+	r.Advance(100 * time.Hour)
+	wantNote(t, r, "ann", "by .")
 }

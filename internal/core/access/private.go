@@ -1,7 +1,6 @@
 package access
 
 import (
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	"slices"
 	"strings"
 
@@ -10,6 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // This file decides what a caller of level Shared does not see: the fields that the rule does not list, and the
@@ -52,6 +52,10 @@ func (p *parser) shown(shows *string) (listed, whole []protoreflect.FieldDescrip
 	listed = p.fields("shows", names)
 	for _, fd := range listed {
 		if !isWhole[string(fd.Name())] {
+			if isSensitiveTwice(fd) {
+				p.errorf("visibility.shows names %q, which is sensitive and has sensitive values within it; "+
+					"write %q to show them all, or remove it", fd.Name(), string(fd.Name())+wholeSuffix)
+			}
 			continue
 		}
 		if !holds(fd, maybeSensitive) { // it would silently show the sensitive values that are added later
@@ -60,6 +64,11 @@ func (p *parser) shown(shows *string) (listed, whole []protoreflect.FieldDescrip
 		whole = append(whole, fd)
 	}
 	return listed, whole
+}
+
+// isSensitiveTwice reports whether fd is sensitive, and so may be a value within it. Such a field cannot be shown in part.
+func isSensitiveTwice(fd protoreflect.FieldDescriptor) bool {
+	return sensitive.Field(fd) && holds(fd, func(inner protoreflect.FieldDescriptor) bool { return inner != fd && maybeSensitive(inner) })
 }
 
 // alwaysShows reports whether fd is the key or the tenant, which everyone who sees an instance knows.
@@ -83,14 +92,18 @@ func (p *parser) refuseReplaced(r *Rule, v *rkcyv1.Visibility) {
 		switch isRevealed := slices.Contains(revealed, fd); {
 		case r.alwaysShows(fd), slices.Contains(private, fd):
 		case sensitive.Field(fd) && !isRevealed && !r.showsOnlyOwners():
-		case isRevealed && !sensitive.Field(fd):
+		case isRevealed && !sensitive.Field(fd), isSensitiveTwice(fd):
 			names = append(names, string(fd.Name())+wholeSuffix)
 		default:
 			names = append(names, string(fd.Name()))
 		}
 	}
+	caution := ""
+	if r.showsOnlyOwners() && CanBeSensitive(p.message) {
+		caution = "before you let anyone but the owners see the instances, take the sensitive fields off the list; for now, "
+	}
 	p.errorf("visibility must list the fields that others see, so that a new field is private; "+
-		"replace private and show_sensitive with shows: %q", strings.Join(names, ", "))
+		"%sreplace private and show_sensitive with shows: %q", caution, strings.Join(names, ", "))
 }
 
 func maybeSensitive(fd protoreflect.FieldDescriptor) bool {

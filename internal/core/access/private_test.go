@@ -80,3 +80,16 @@ func TestPrintedListEqualsTheReplacedOptions(t *testing.T) {
 		}
 	}
 }
+
+func TestSensitiveValuesWithinASensitiveFieldAreShownOnlyOnRequest(t *testing.T) {
+	message := profile(t, "Home office = 6 [debug_redact = true];")
+	for want, v := range map[string]*rkcyv1.Visibility{
+		`write "office.*"`:    {Public: true, Shows: new("office")},
+		`home, office.*"`:     {Public: true, ShowSensitive: []string{"office"}},
+		"take the sensitive ": {Owner: []string{"user"}, Private: []string{"gold"}},
+	} {
+		if _, err := access.Parse(message, v); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%v: got %v, want %s", v, err, want)
+		}
+	}
+}

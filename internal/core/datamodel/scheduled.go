@@ -37,8 +37,11 @@ func schedule(call *modelapi.Call, out *modelapi.Effect) error {
 	if len(raw) > call.Limits.Instance {
 		return txnstate.ErrTooLarge("scheduled call", len(raw), call.Limits.Instance)
 	}
-	if err := call.Schedule.CheckRoom(t); err != nil {
-		return err
+	// What the system schedules counts toward its user's quota, but must not fail because she has filled that.
+	if !call.Visit.GetTxn().GetSystem() {
+		if err := call.Schedule.CheckRoom(t); err != nil {
+			return err
+		}
 	}
 	setCall(call, t.GetScheduled().GetName(), raw, out)
 	return nil

@@ -56,7 +56,7 @@ func (env *environment) exceedsTimerShare(p *partition, v *rkcyv1.Visit, limit i
 	if !v.GetTxn().GetEndUser() {
 		return false
 	}
-	room, user := timers.RoomOf(v), txnstate.SubmitterOf(v.GetTxn())
+	room, user := timers.RoomOf(v), txnstate.ShareOf(v.GetTxn())
 	var has int64
 	for _, other := range env.sorted {
 		has += other.timers.UserBytes(room, user)

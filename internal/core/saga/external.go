@@ -276,7 +276,7 @@ func errCallGivenUp(p driver.Partition, t *timers.Timer) *txn.Error {
 func errCallFailed(t *timers.Timer, what string) *txn.Error {
 	s, last := txnstate.Unit(t.Visit), cmp.Or(t.Call.GetError(), "the processor that made the call stopped before it returned")
 	message := fmt.Sprintf("external command %s %s (%d failed calls)", s.GetCommand(), what, t.Call.GetFailed())
-	if t.Visit.GetTxn().GetEndUser() {
+	if txnstate.HasUserRights(t.Visit.GetTxn()) {
 		return txnstate.StepError(txnstate.ErrConcealed(errcode.Unavailable, message, last), s)
 	}
 	return txnstate.StepError(txn.Errorf(errcode.Unavailable, "%s; last error: %s", message, last), s)

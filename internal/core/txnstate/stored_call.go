@@ -111,6 +111,16 @@ func SubmitterOf(t *rkcyv1.Transaction) string {
 	return string(Submitter(c))
 }
 
+// ShareOf identifies the share of the memory for waiting sagas toward which t counts. The sagas that the system runs for a
+// user have their own, so that her other sagas cannot postpone them.
+func ShareOf(t *rkcyv1.Transaction) string {
+	user := SubmitterOf(t)
+	if user != "" && t.GetSystem() {
+		return user + "system"
+	}
+	return user
+}
+
 // QuotaOf identifies the quota of UserCallBytes toward which the scheduled call t counts. It is empty if there is none.
 // The retries of an end user's deliveries have their own. A dead destination, which somebody else may have chosen,
 // would otherwise make every transaction of that user fail that schedules a call.

@@ -217,7 +217,7 @@ func (q *Queue) insert(t *Timer) {
 		q.addHolder(t)
 		return
 	}
-	t.user = txnstate.SubmitterOf(t.Visit.GetTxn())
+	t.user = txnstate.ShareOf(t.Visit.GetTxn())
 	t.room = RoomOf(t.Visit)
 	if !t.Exempt {
 		t.bytes = SizeOf(t.Visit)
