@@ -40,7 +40,7 @@ func (Inbox) Join(ctx context.Context, runner txn.Runner, _ *emptypb.Empty) (*pb
 	if err := edge.SetCookie(ctx, &http.Cookie{Name: "session", Value: token}); err != nil {
 		return nil, err
 	}
-	session, err := txn.Do(ctx, runner, pb.SessionCreate(&pb.Session{Id: hashOf(token), User: rand.Text()}))
+	session, err := txn.Do(ctx, runner, pb.SessionCreate(&pb.Session{Id: hashOf(token), User: rand.Text()}).Trusted())
 	return &pb.Guest{User: session.GetUser()}, err
 }
 

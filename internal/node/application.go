@@ -56,7 +56,7 @@ func (a Application) MainService() Service {
 
 // FunctionSet returns the functions of a valid application.
 func (a Application) FunctionSet() txnfunc.Set {
-	set, _ := txnfunc.NewSet(a.AllFunctions()...) // Validate reports the error
+	set, _ := txnfunc.NewSet(a.Rules().CheckingResponses(a.AllFunctions())...) // Validate reports the error
 	return set
 }
 

@@ -199,8 +199,9 @@ func (o *Organizations[M, R]) member(key string, role protoreflect.Value) M {
 	return m
 }
 
+// read is trusted, because the caller may not be a member yet, and the rule need not show members each other.
 func (o *Organizations[M, R]) read(key string) txn.TypedStep[M] {
-	return rkcyimpl.NewStep(o.members.Name, key, txn.CommandRead, rkcyv1.Access_ACCESS_READ, &rkcyv1.Empty{}, o.newMember)
+	return rkcyimpl.NewStep(o.members.Name, key, txn.CommandRead, rkcyv1.Access_ACCESS_READ, &rkcyv1.Empty{}, o.newMember).Trusted()
 }
 
 // write changes a membership, which no end user may do directly. The methods that use it have checked the caller.
@@ -212,7 +213,7 @@ func (o *Organizations[M, R]) count(tx txn.Tx, x index, tenant string) (int, err
 	source := rkcyimpl.Source[string, M]{
 		Concern: o.members.Name, Index: x.name, Sorter: x.columns, Read: o.read, KeyOf: func(m M) string { return o.members.KeyOf(m) },
 	}
-	return rkcyimpl.NewRange[string](tx, source, x.columns.ValueOf(tenant)).Count().Get()
+	return rkcyimpl.NewRange[string](rkcyimpl.Trusted(tx), source, x.columns.ValueOf(tenant)).Count().Get()
 }
 
 func getString(m proto.Message, field protoreflect.FieldDescriptor) string {

@@ -50,7 +50,7 @@ func (t *asCaller) Call(s txn.Step) txn.RawFuture {
 	return t.Tx.Call(s)
 }
 
-// Trusted returns a Tx whose calls may change the instances of other users; see txn.TypedStep.Trusted.
+// Trusted returns a Tx whose calls may read and change the instances of other users; see txn.TypedStep.Trusted.
 func Trusted(tx txn.Tx) txn.Tx {
 	// The platform's own Tx has the memory for its wrapper, which saves an allocation.
 	if own, ok := tx.(interface{ Wrapper() *struct{ txn.Tx } }); ok {
@@ -88,7 +88,7 @@ func RequireRole[R any](tx txn.Tx, concern, key string, roles []R) error {
 func Lookup[M proto.Message](
 	tx txn.Tx, index, value string, read func(key string) txn.TypedStep[M], valueOf func(proto.Message) string,
 ) (none M, _ error) {
-	// The error is the same for an instance that the caller may not see, or whose field is private.
+	// With AsCaller, the error is the same for an instance that the caller may not see, or whose field is private.
 	missing := func() error {
 		return txn.Errorf(errcode.NotFound, "no %s has the unique value %q", read("").Concern, value)
 	}

@@ -29,6 +29,8 @@ type Function struct {
 	// Run is the untyped form of the function, which the platform calls. If Saga is true, tx is a Saga. The
 	// constructors set it. To reuse a function within another, call your own Go function with the same Tx.
 	Run func(tx Tx, in proto.Message) (proto.Message, error)
+	// CheckResponse, if set, can fail the function after it has returned a response for an end user. The platform sets it.
+	CheckResponse func(tx Tx, response proto.Message) error
 }
 
 // NewFunction returns a transaction function with the given name, which is stored in the log and so must not change.

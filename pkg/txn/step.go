@@ -64,7 +64,7 @@ type Step struct {
 	NotBefore time.Time
 	// AsCaller restricts a command to the rights of the transaction's caller; see TypedStep.AsCaller.
 	AsCaller bool
-	// Trusted lets a command change what does not belong to the caller; see TypedStep.Trusted.
+	// Trusted lets a command read and change what does not belong to the caller; see TypedStep.Trusted.
 	Trusted bool
 	// PartitionKey selects the worker on which a function starts; see TypedStep.Near.
 	PartitionKey string
@@ -125,12 +125,12 @@ func (s TypedStep[R]) Require(p *Precondition) TypedStep[R] {
 	return s
 }
 
-// Trusted returns a copy of s, which must call a command, that may change an instance of someone else.
+// Trusted returns a copy of s, which must call a command, that may read and change any instance.
 //
-// Without the mark, a step of an end user aborts its transaction unless the Concern's visibility rule lets that user write
-// the instance, both before and after the command. The error has errcode.PermissionDenied, or errcode.NotFound if the user
-// may not see the instance. An instance with neither an owner nor a tenant needs no mark, and neither does a read or a
-// compensation.
+// Without the mark, a step of an end user aborts its transaction unless the Concern's visibility rule shows that user the
+// instance. If the step writes, the rule must also let the user write the instance, both before and after the command. The
+// error has errcode.PermissionDenied, or errcode.NotFound if the user may not see the instance. The Concern's option functions
+// can make the mark unnecessary, and a compensation never needs it.
 //
 // The mark applies to this step alone. On a step of [ScheduleCall], it covers the timer but not the scheduled command.
 func (s TypedStep[R]) Trusted() TypedStep[R] {

@@ -27,7 +27,7 @@ func (lobby) Browse(tx txn.Tx, in *officev1.Ref) (*officev1.Dossier, error) {
 }
 
 func (lobby) Sign(tx txn.Tx, in *officev1.Text) (*officev1.Text, error) {
-	entry, err := officev1.Ledgers(tx).Create(&officev1.Ledger{Id: tx.NewKey(), Entry: in.GetValue()}).Get()
+	entry, err := officev1.Ledgers(tx).Trusted().Create(&officev1.Ledger{Id: tx.NewKey(), Entry: in.GetValue()}).Get()
 	return &officev1.Text{Value: fmt.Sprintf("%s %+v", entry.GetId(), tx.Caller())}, err
 }
 

@@ -29,7 +29,7 @@ func TestEditStoresWhatHasChanged(t *testing.T) {
 			return appendText(n)
 		})
 		notes.Edit("free", func(*officev1.Note) error { return nil })
-		_, err := notes.ByText("xx").First()
+		_, err := notes.Trusted().ByText("xx").First()
 		return err
 	})
 	r := newDesks(t, f)

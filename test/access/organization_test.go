@@ -66,7 +66,7 @@ func (t team) DeleteTasks(tx txn.Tx, in *teamv1.Ref) (*teamv1.Ref, error) {
 
 // DeleteTaskBatch has batches of one task, so that a test needs few.
 func (team) DeleteTaskBatch(tx txn.Tx, in *teamv1.Ref) (*teamv1.Ref, error) {
-	keys, err := teamv1.Tasks(tx).OfOrg(in.GetId()).Limit(1).Keys().Get()
+	keys, err := teamv1.Tasks(tx).Trusted().OfOrg(in.GetId()).Limit(1).Keys().Get()
 	if err != nil || len(keys) == 0 {
 		return in, err
 	}

@@ -27,13 +27,17 @@ import (
 func act(runner txn.Runner) http.Handler {
 	perform := func(ctx context.Context, action, id string) (string, error) {
 		create := func(ctx context.Context, id string) (string, error) {
-			ledger, err := txn.Do(ctx, runner, officev1.LedgerCreate(&officev1.Ledger{Id: id, Entry: txnctx.CallerOf(ctx).ID}).Final())
+			step := officev1.LedgerCreate(&officev1.Ledger{Id: id, Entry: txnctx.CallerOf(ctx).ID})
+			ledger, err := txn.Do(ctx, runner, step.Trusted().Final())
 			return "created by " + ledger.GetEntry(), err
 		}
 		switch action {
 		case "read":
 			note, err := txn.Do(ctx, runner, officev1.NoteRead(id).AsCaller())
 			return note.GetText(), err
+		case "read-unmarked":
+			note, _ := txn.Do(ctx, runner, officev1.NoteRead(id)) // the edge must not let it succeed
+			return note.GetText(), nil
 		case "raise":
 			_, err := txn.Do(ctx, runner, officev1.OfficeNegotiate(&officev1.Ref{Id: id}))
 			return "", err
@@ -161,6 +165,7 @@ func TestRoutes(t *testing.T) {
 		w.post(t, w.owner, "/anyone/read", "key1", "", http.StatusOK, ownerMarker)
 		for _, who := range []caller{anonymous, w.other, w.outsider} {
 			w.post(t, who, "/anyone/read", "key1", "", http.StatusNotFound, "")
+			w.post(t, who, "/anyone/read-unmarked", "key1", "", http.StatusNotFound, "")
 			w.post(t, who, "/anyone/raise", "key1", "", http.StatusBadRequest, "")
 			w.post(t, who, "/anyone/break", "", "", http.StatusInternalServerError, "error_id")
 			w.post(t, who, "/public/break", "", "", http.StatusInternalServerError, "error_id")

@@ -47,7 +47,7 @@ func (studio) SaveTutor(tx txn.Tx, in *studiov1.Tutor) (*studiov1.Tutor, error) 
 }
 
 func (studio) Roster(tx txn.Tx, in *studiov1.Ref) (*studiov1.Roll, error) {
-	all, err := studiov1.Bookings(tx).OfOrg(in.GetId()).List()
+	all, err := studiov1.Bookings(tx).Trusted().OfOrg(in.GetId()).List()
 	return &studiov1.Roll{Bookings: all}, err
 }
 

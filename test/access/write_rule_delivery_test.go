@@ -55,18 +55,16 @@ func TestBestEffortCallDoesNotReachAnotherOwner(t *testing.T) {
 		"it is trusted":               {step: inAnHour("kept", notify("ann").Trusted()), want: 2},
 		"the timer is another's":      {step: trusted(inAnHour("ann", notify("kept"))), want: 2},
 		"it was hers":                 {step: inAnHour("ann", notify("ann"))},
-		"it was free":                 {step: inAnHour("free", notify("free"))},
 		"it did not exist":            {step: inAnHour("future", notify("future"))},
 		"it did not exist, from afar": {step: inAnHour("kept", notify("future"))},
 		"it passes before a retry":    {step: inAnHour("ann", notify("ann")), handOver: 61 * time.Minute, want: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r, attempts := withNotify(t, officeApplication().Concerns, officev1.NoteConcern)
-			r.Put(noteOf("ann", "ann"), noteOf("ann", "kept"), &officev1.Note{Id: "free"})
+			r.Put(noteOf("ann", "ann"), noteOf("ann", "kept"))
 			wantCode(t, runAs(t, r, teamUser("ann"), c.step), allowed)
 			r.Advance(c.handOver)
 			concerntest.Start(t, r, giveTo("bob", "ann")).Ok()
-			concerntest.Start(t, r, giveTo("bob", "free")).Ok()
 			r.Put(noteOf("bob", "future"))
 			r.Advance(4 * time.Hour)
 			if *attempts != c.want {

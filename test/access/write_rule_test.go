@@ -25,7 +25,7 @@ func newDesks(t *testing.T, functions ...txn.Function) *concerntest.Runner {
 	for _, user := range []string{"ann", "bob"} {
 		r.Put(noteOf(user, user), &officev1.Profile{Id: user, Owner: user, Tenant: "acme"})
 	}
-	r.Put(&officev1.Note{Id: "free"}, &officev1.Ledger{Id: "ledger"})
+	r.Put(noteOf("", "free"), &officev1.Ledger{Id: "ledger"})
 	r.Changes()
 	return r
 }
@@ -88,21 +88,22 @@ func TestWriteRule(t *testing.T) {
 		"update a hidden instance":    {rewriteNote("bob").Step, missing},
 		"update a visible instance":   {retitle.Step, denied},
 		"update with trust":           {rewriteNote("bob").Trusted().Step, allowed},
-		"read":                        {officev1.NoteRead("bob").Step, allowed},
+		"read":                        {officev1.NoteRead("bob").Step, missing},
 		"delete":                      {officev1.NoteDelete("bob").Step, missing},
 		"delete her own":              {officev1.NoteDelete("ann").Step, allowed},
 		"create her own":              {officev1.NoteCreate(noteOf("ann", "new")).Step, allowed},
 		"plant":                       {officev1.NoteCreate(noteOf("bob", "new")).Step, denied},
 		"plant in another tenant":     {officev1.NoteCreate(&officev1.Note{Id: "new", Owner: "ann", Tenant: "evil"}).Step, denied},
 		"plant with ensure":           {officev1.NoteEnsure(noteOf("bob", "new")).Step, denied},
-		"ensure an existing instance": {officev1.NoteEnsure(noteOf("ann", "bob")).Step, allowed},
+		"ensure an existing instance": {officev1.NoteEnsure(noteOf("ann", "bob")).Step, missing},
 		"take with upsert":            {officev1.NoteUpsert(noteOf("ann", "bob"), "owner").Step, missing},
 		"take":                        {giveTo("ann", "bob").Step, missing},
 		"give away":                   {giveTo("bob", "ann").Step, denied},
-		"release":                     {officev1.NoteUpdate(&officev1.Note{Id: "ann"}, "owner", "tenant").Step, allowed},
+		"release":                     {giveTo("", "ann").Step, allowed},
+		"release from the tenant":     {officev1.NoteUpdate(&officev1.Note{Id: "ann"}, "owner", "tenant").Step, denied},
 		"claim a free instance":       {giveTo("ann", "free").Step, allowed},
 		"claim for another":           {giveTo("bob", "free").Step, denied},
-		"no owner in the Concern":     {officev1.LedgerDelete("ledger").Step, allowed},
+		"no rule":                     {officev1.LedgerDelete("ledger").Step, missing},
 		"cancel a timer":              {txn.CancelCall(officev1.NoteConcern, "bob", "later").Step, missing},
 		"set a timer":                 {inAnHour("bob", rewriteNote("ann")), missing},
 		"schedule on her own":         {inAnHour("ann", rewriteNote("ann")), allowed},
@@ -144,7 +145,7 @@ func TestAnonymousUserOwnsNothing(t *testing.T) {
 	r, anonymous := newDesks(t), txn.Caller{ID: "anonymous", EndUser: true}
 	r.Put(&officev1.Note{Id: "shared", Tenant: "acme"})
 	wantCode(t, runAs(t, r, anonymous, rewriteNote("shared").Step), errcode.NotFound)
-	wantCode(t, runAs(t, r, anonymous, rewriteNote("free").Step), allowed)
+	wantCode(t, runAs(t, r, anonymous, rewriteNote("free").Step), errcode.NotFound)
 }
 
 // Between the scheduling and the run, bob comes to own every note that the command can name.
@@ -156,7 +157,7 @@ func TestScheduledCommandCannotChangeWhatHasPassedToAnother(t *testing.T) {
 		"it is no longer needed":   {step: officev1.NoteUpdate(&officev1.Note{Id: "ann"}, "text")},
 		"it is trusted":            {step: rewriteNote("ann").Trusted(), hasEffect: true},
 		"it was hers":              {step: rewriteNote("ann"), fails: true},
-		"it was free":              {step: officev1.NoteDelete("free"), fails: true},
+		"it was free":              {step: giveTo("ann", "free"), fails: true},
 		"it did not exist":         {step: rewriteNote("future"), fails: true},
 		"it takes the instance":    {step: giveTo("ann", "ann"), fails: true},
 		"it plants a new instance": {step: officev1.NoteCreate(noteOf("bob", "new")), fails: true},
@@ -191,9 +192,9 @@ func TestAuthorizationDoesNotDependOnTheOrderOfSteps(t *testing.T) {
 		first, second txn.Step
 		want          errcode.Code
 	}{
-		"create":    {inAnHour("free", rewriteNote("new")), officev1.NoteCreate(noteOf("ann", "new")).Step, allowed},
-		"hand over": {inAnHour("free", rewriteNote("ann")), giveTo("bob", "ann").Trusted().Step, allowed},
-		"take":      {inAnHour("free", rewriteNote("bob")), giveTo("ann", "bob").Trusted().Step, errcode.NotFound},
+		"create":    {inAnHour("gone", rewriteNote("new")), officev1.NoteCreate(noteOf("ann", "new")).Step, allowed},
+		"hand over": {inAnHour("gone", rewriteNote("ann")), giveTo("bob", "ann").Trusted().Step, allowed},
+		"take":      {inAnHour("gone", rewriteNote("bob")), giveTo("ann", "bob").Trusted().Step, errcode.NotFound},
 	} {
 		for _, waits := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, "/waits=", waits), func(t *testing.T) {
@@ -211,7 +212,7 @@ func TestAuthorizationDoesNotDependOnTheOrderOfSteps(t *testing.T) {
 }
 
 func TestTimerOfAMissingInstanceBelongsToItsCaller(t *testing.T) {
-	r, purge := newDesks(t), inAnHour("gone", officev1.LedgerDelete("ledger"))
+	r, purge := newDesks(t), inAnHour("gone", officev1.LedgerDelete("ledger").Trusted())
 	cancel := txn.CancelCall(officev1.NoteConcern, "gone", "later").Step
 	wantCode(t, runAs(t, r, teamUser("bob"), purge), allowed)
 	wantCode(t, runAs(t, r, teamUser("ann"), cancel), errcode.PermissionDenied)

@@ -46,7 +46,7 @@ func (Game) CreateOffer(tx txn.Tx, in *rpgv1.TradeRequest) (*rpgv1.Offer, error)
 // checkRoom returns an error unless the recipient may get another offer from the sender. The index stays locked until
 // the transaction ends, so concurrent offers cannot exceed the limits together.
 func checkRoom(tx txn.Tx, sender, recipient string) error {
-	offers := rpgv1.Offers(tx)
+	offers := rpgv1.Offers(tx).Trusted() // it also has those of other senders
 	ids, err := offers.ByRecipient(recipient).Limit(logic.MaxOffersReceived).Keys().Get()
 	switch {
 	case err != nil || len(ids) < logic.MaxOffersPerSender:

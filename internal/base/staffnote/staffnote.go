@@ -28,6 +28,19 @@ const developerPrefix = "hint: "
 // ForDevelopers is like New for a note about a mistake that a developer is likely to meet while trying a page as an end user.
 func ForDevelopers(format string, args ...any) string { return New(developerPrefix+format, args...) }
 
+// refusedPrefix follows developerPrefix in the note of a refused read.
+const refusedPrefix = "the read is refused, because "
+
+// OfRefusedRead is like ForDevelopers for the error of an instance that only seems to be missing. The text gives the reason.
+func OfRefusedRead(format string, args ...any) string {
+	return ForDevelopers(refusedPrefix+format, args...)
+}
+
+// IsRefusedRead reports whether a message has a note of OfRefusedRead. A detail of the error could reach the end user.
+func IsRefusedRead(message string) bool {
+	return strings.Contains(message, opening+developerPrefix+refusedPrefix)
+}
+
 // Split returns a message without its notes, and their text.
 func Split(message string) (public, notes string) {
 	if !strings.Contains(message, opening) {

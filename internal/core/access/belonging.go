@@ -3,11 +3,14 @@ package access
 import (
 	"slices"
 
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// These methods say to whom an instance belongs. The write rule builds on them; see docs/design/write-rule.md.
+// These methods say to whom an instance belongs, and what functions may do whoever calls them. See docs/design/rights.md.
 
 // Protects reports whether an instance can belong to anyone.
 func (r *Rule) Protects() bool { return len(r.Owner) > 0 || r.Tenant != nil || r.claimsAll() }
@@ -23,15 +26,47 @@ func (r *Rule) IsClaimed(instance proto.Message) bool {
 	if instance == nil {
 		return false
 	}
-	if r.claimsAll() {
-		return true
-	}
+	// The tenant of a rule's readers owns nothing.
+	return r.claimsAll() || r.hasOwner(instance) || r.Tenant != nil && r.TenantOf(instance) != ""
+}
+
+func (r *Rule) hasOwner(instance proto.Message) bool {
 	for i := range r.owners {
 		if owner, _ := r.owners[i].Text(instance); owner != "" {
 			return true
 		}
 	}
-	return r.Tenant != nil && r.TenantOf(instance) != "" // the tenant of a rule's readers owns nothing
+	return false
+}
+
+// IsFree reports whether an instance, which may be nil, is one that some end user could take.
+func (r *Rule) IsFree(instance proto.Message) bool {
+	return r.Claimable && instance != nil && !r.hasOwner(instance)
+}
+
+// MayTake reports whether an instance is free, and the end user c, whose role is known, could write it as its owner.
+func (r *Rule) MayTake(c txn.Caller, instance proto.Message) bool {
+	inTenant := r.Tenant == nil || c.Tenant != "" && r.TenantOf(instance) == c.Tenant && r.admitsWriter(c.Role)
+	return r.IsFree(instance) && c.Name != "" && inTenant
+}
+
+// FunctionsWriteAll reports whether functions may change every instance for any end user.
+func (r *Rule) FunctionsWriteAll() bool { return r.Functions == rkcyv1.FunctionAccess_WRITE_ALL }
+
+// FunctionsReadAll reports whether functions may read every instance and every index for any end user.
+func (r *Rule) FunctionsReadAll() bool {
+	return r.Functions == rkcyv1.FunctionAccess_READ_ALL || r.FunctionsWriteAll()
+}
+
+// ShowsEveryInstance reports whether every anonymous user, or else every signed-in one, sees every instance.
+func (r *Rule) ShowsEveryInstance(anonymous bool) bool {
+	return r.Public && r.Tenant == nil && !r.Custom && (r.Anonymous || !anonymous)
+}
+
+// ShowsInputs reports whether the inputs of an index are known, and whoever sees an instance sees them too.
+func (r *Rule) ShowsInputs(inputs []struct{ Field, Value string }) bool {
+	isPrivate := func(in struct{ Field, Value string }) bool { return r.IsPrivate(in.Field, false) }
+	return inputs != nil && !slices.ContainsFunc(inputs, isPrivate)
 }
 
 // OwnershipSuffices reports whether a signed-in end user with the given name owns an instance, which may be nil, under a rule

@@ -44,6 +44,10 @@ type Rule struct {
 	// Members is set if the rule has a TenantColumn, and the application has memberships. A caller must then come from a Resolver or
 	// its equivalent. Any other caller has no role, and so is not a member, whatever its token says.
 	Members *Memberships
+	// Claimable is true if a function may give its caller an instance without an owner, and take that back.
+	Claimable bool
+	// Functions is the Concern's option of that name. It is not set in a result of Parse.
+	Functions rkcyv1.FunctionAccess
 	// Private lists the top-level fields that only callers of level Full see, including the sensitive ones.
 	Private []protoreflect.FieldDescriptor
 	// Custom is true if a predicate can lower the level that the fields above give. A query on those fields then
@@ -76,7 +80,8 @@ type Rule struct {
 	secret bool
 	// grantsRoles is true if the instances are memberships.
 	grantsRoles bool
-	// newInstance returns an empty instance. It is nil in a Rule that has no Concern definition.
+	// concern is the Concern's name, and newInstance returns an empty instance. Both are unset in a Rule without a definition.
+	concern     string
 	newInstance func() proto.Message
 }
 
@@ -105,10 +110,11 @@ func newRule(def rkcyimpl.Concern, members *Memberships) (*Rule, error) {
 	case !r.Custom && def.Level != nil:
 		return nil, fmt.Errorf("concern %q: the definition has a Level function, which would be ignored; set visibility.custom", def.Name)
 	}
-	r.predicate, r.newInstance = def.Level, def.New
+	r.concern, r.predicate, r.newInstance = def.Name, def.Level, def.New
 	r.keyColumns = len(columnsOf(keyOf(message)))
 	r.sensitive = CanBeSensitive(message)
 	r.secret = HasSecret(message)
+	r.Functions = concernOptions(message).GetFunctions()
 	r.grantsRoles = holdsMemberships(def)
 	if members == nil || r.TenantColumn.Field == nil {
 		return r, nil
@@ -138,7 +144,7 @@ func Parse(message protoreflect.MessageDescriptor, v *rkcyv1.Visibility) (*Rule,
 	p := parser{message: message}
 	r := &Rule{
 		Public: v.GetPublic(), Anonymous: v.GetAnonymous(), Custom: v.GetCustom(), Owner: p.strings("owner", v.GetOwner()),
-		key: keyOf(message), roles: v.GetRoles(), writeRoles: v.GetWriteRoles(),
+		Claimable: v.GetClaimable(), key: keyOf(message), roles: v.GetRoles(), writeRoles: v.GetWriteRoles(),
 	}
 	r.TenantColumn = p.tenant("tenant", v.GetTenant())
 	r.Tenant = r.TenantColumn.Field
@@ -158,6 +164,9 @@ func Parse(message protoreflect.MessageDescriptor, v *rkcyv1.Visibility) (*Rule,
 	if r.Anonymous && (!r.Public || r.Tenant != nil) {
 		p.errorf("visibility.anonymous shows nothing, because an anonymous user owns no instance and has no tenant; " +
 			"set public without tenant")
+	}
+	if r.Claimable && (len(v.GetOwner()) == 0 || slices.Contains(r.Owner, r.key)) {
+		p.errorf("visibility.claimable needs an owner field that can be empty; set owner to a field other than the key")
 	}
 	tenant := r.TenantColumn.Field
 	if slices.Contains(r.Owner, tenant) {

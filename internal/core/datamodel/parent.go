@@ -17,13 +17,13 @@ func (s *Concern) mustSeeParent(call *modelapi.Call, parent string) bool {
 	if !isGuarded(call.Visit) {
 		return false
 	}
-	// A function may choose a parent that belongs to nobody, even if no end user sees it.
-	canBeOwned := s.Rules.Concern(parent).Protects()
+	rule := s.Rules.Concern(parent)
+	mayBeHidden := !rule.ShowsEveryInstance(isAnonymous(call.Visit)) && !wasUnprotected(call.Visit, rule)
 	needsCheck := func(step *rkcyv1.Step) bool {
 		if !txnstate.SameInstance(step, call.Step) || step.GetAccess() == rkcyv1.Access_ACCESS_READ {
 			return false
 		}
-		untrusted := canBeOwned && !step.GetTrusted()
+		untrusted := mayBeHidden && !step.GetTrusted() && (step.GetAsCaller() || !rule.FunctionsReadAll())
 		switch step.GetCommand() {
 		case txn.CommandCreate, txn.CommandUpdate, txn.CommandUpsert, txn.CommandEnsure:
 			return untrusted || step.GetAsCaller()

@@ -14,7 +14,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// This file applies the write rule to timers. See docs/design/write-rule.md#scheduled-calls.
+// This file applies the write rule to timers. See docs/design/rights.md#scheduled-calls.
 
 // checkTimers applies the write rule to a step that sets or cancels a timer. Its instance need not exist.
 func (s *Concern) checkTimers(call *modelapi.Call) verdict {
@@ -24,13 +24,19 @@ func (s *Concern) checkTimers(call *modelapi.Call) verdict {
 		last = w.Committed
 	}
 	instance, err := s.view(call, last, step.GetKey())
+	if err == nil && s.rule.IsFree(instance) && w.Committed.GetVersion() > 0 { // it may have given the instance back
+		instance, err = s.view(call, w.Committed, step.GetKey())
+	}
 	if err != nil {
 		return verdict{refusal: err}
 	}
 	if instance = cmp.Or(instance, s.rule.ImpliedBy(step.GetKey(), v.GetTxn().GetCallerName())); instance != nil {
-		return s.checkCurrent(v, step, instance)
+		return s.checkCurrent(v, step, instance, false)
 	}
-	return verdict{refusal: checkOrphanedTimer(call)}
+	if v.GetTxn().GetRestricted() && !s.rule.HasWriters() {
+		return verdict{refusal: s.seemsMissing(step.GetKey(), s.remedy(step))}
+	}
+	return verdict{refusal: s.checkOrphanedTimer(call)}
 }
 
 // view returns the committed or the current state of a working copy as a message, which the caller must not modify.
@@ -44,7 +50,7 @@ func (s *Concern) view(call *modelapi.Call, state *rkcyv1.Instance, key string) 
 }
 
 // checkOrphanedTimer returns an error if a step would replace or cancel another caller's timer, whose instance does not exist.
-func checkOrphanedTimer(call *modelapi.Call) *txn.Error {
+func (s *Concern) checkOrphanedTimer(call *modelapi.Call) *txn.Error {
 	step := call.Step
 	in, _ := decodeSchedule(call) // if it is invalid, the command fails by itself
 	if in.GetName() == "" || step.GetNewKey() || indexOfCall(call, in.GetName()) >= 0 {
@@ -56,7 +62,7 @@ func checkOrphanedTimer(call *modelapi.Call) *txn.Error {
 		return err
 	}
 	return txn.Errorf(errcode.PermissionDenied, "another caller has set this timer of %s %q%s",
-		step.GetConcern(), step.GetKey(), remedy(step))
+		step.GetConcern(), step.GetKey(), s.remedy(step))
 }
 
 // commandOf returns the command that a scheduled call makes, or nil if it calls one of the application's functions.
@@ -84,8 +90,11 @@ func (s *Concern) checkScheduled(call *modelapi.Call) (added *rkcyv1.Step, _ ver
 	}
 	command := commandOf(in.GetCall())
 	switch {
-	case command == nil, s.Rules.Has(command.GetConcern()) && !s.Rules.Concern(command.GetConcern()).Protects():
+	case command == nil, s.Rules.Has(command.GetConcern()) && !guardsConcern(call.Visit, s.Rules.Concern(command.GetConcern())):
 		return nil, verdict{}
+	case call.Visit.GetTxn().GetRestricted() && s.Rules.Has(command.GetConcern()) && !s.Rules.Concern(command.GetConcern()).HasWriters():
+		return nil, verdict{refusal: txn.Errorf(errcode.PermissionDenied, "the caller may not change any %s%s",
+			command.GetConcern(), s.remedy(command))}
 	case command.GetCommand() == txn.CommandCreate, command.GetCommand() == txn.CommandEnsure: // they change no existing instance
 		return nil, verdict{}
 	}
@@ -106,11 +115,13 @@ func (s *Concern) authorize(call *modelapi.Call, step *rkcyv1.Step, stored *rkcy
 	if err != nil {
 		return verdict{refusal: err}
 	}
+	c := s.byName[string(step.GetPayload())]
+	isExternal := c != nil && c.External != nil
 	// An external call cannot read the caller's role when it runs, so this is the last chance to check the key's tenant.
-	if c := s.byName[string(step.GetPayload())]; instance == nil && c != nil && c.External != nil {
+	if instance == nil && isExternal {
 		instance = s.rule.ImpliedBy(step.GetKey(), v.GetTxn().GetCallerName())
 	}
-	return s.checkCurrent(v, step, instance)
+	return s.checkCurrent(v, step, instance, !isExternal && string(step.GetPayload()) != txn.CommandDelete)
 }
 
 // guardScheduled decides whose rights t has, which the call schedules.
@@ -122,11 +133,11 @@ func guardScheduled(call *modelapi.Call, t *rkcyv1.Transaction) {
 		txnstate.Guard(t)
 	case command != t.GetCall(): // a delivery, whose step cannot carry the mark
 		if isGuarded(call.Visit) && !call.Step.GetTrustsScheduled() {
-			txnstate.Guard(t)
+			txnstate.GuardLike(t, call.Visit.GetTxn())
 		}
 	case call.Visit.GetTxn().GetGuarded():
 		command.Trusted = call.Step.GetTrustsScheduled() || txnstate.Undoing(call.Visit)
-		txnstate.Guard(t)
+		txnstate.GuardLike(t, call.Visit.GetTxn())
 	}
 }
 

@@ -70,6 +70,8 @@ type request struct {
 	asksAgain bool // ReplyTo.asks_again
 	live      rkcyv1.LiveRun
 	caller    txn.Caller
+	// guarded and restricted are as in Transaction.
+	guarded, restricted bool
 	// key is the idempotency key, and the other field is the request's fingerprint.
 	key, print string
 	redrive    *rkcyv1.RedriveAttempt
@@ -110,6 +112,7 @@ func (x *table) submitCall(r request, call txn.Step) *simTxn {
 	t.Live = r.live
 	t.ReplyTo.AsksAgain = r.asksAgain
 	txnstate.SetCaller(t, r.caller)
+	t.Guarded, t.Restricted = r.guarded, r.restricted
 	if r.key != "" {
 		topic, partition, _ := x.Route(x.IdempotencyCoordinator(), txnstate.CoordinatorKey(r.key))
 		t.Idempotency = &rkcyv1.Idempotency{

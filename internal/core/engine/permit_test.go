@@ -112,3 +112,33 @@ func TestPredictableKeyIsLookedUp(t *testing.T) {
 		k.taken("anna=" + key)
 	}
 }
+
+// The Concerns have no visibility rule, which release 0.2.0 took to mean that they need no protection.
+func TestStoredWorkFinishesUnderItsRule(t *testing.T) {
+	for name, c := range map[string]struct {
+		guarded, restricted, refused bool
+	}{
+		"0.1.0": {},
+		"0.2.0": {guarded: true},
+		"today": {guarded: true, restricted: true, refused: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			x, r := newTable(t), asEndUser("ann")
+			r.saga, r.guarded, r.restricted = true, c.guarded, c.restricted
+			s := x.submitFunc(r, func(tx txn.Tx) (proto.Message, error) {
+				if err := tx.(txn.Saga).Sleep(time.Second); err != nil {
+					return nil, err
+				}
+				callLine(tx, "alpha/k0 read")
+				return callLine(tx, "beta/k0 Append").Get()
+			})
+			x.restAll()
+			x.takeOver("alpha")
+			x.advance(2 * time.Second)
+			x.restAll()
+			if s.response == nil || (s.response.GetError() != nil) != c.refused {
+				t.Errorf("got %v, want a refusal: %t", s.response, c.refused)
+			}
+		})
+	}
+}

@@ -31,7 +31,7 @@ func (x *table) sleepingSaga(padding int) txn.TypedStep[*list] {
 
 func (x *table) paddedSleep(padding int) func(txn.Tx) (proto.Message, error) {
 	return func(tx txn.Tx) (proto.Message, error) {
-		txn.Call(tx, notifyStep("alpha", "k1", &list{Value: make([]byte, padding)}))
+		txn.Call(tx, notifyStep("alpha", "k1", &list{Value: make([]byte, padding)}).Trusted())
 		return &list{}, tx.(txn.Saga).Sleep(24 * time.Hour)
 	}
 }

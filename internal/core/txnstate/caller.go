@@ -22,25 +22,32 @@ func SetCaller(t *rkcyv1.Transaction, c txn.Caller) {
 	t.CallerName, t.CallerTenant, t.EndUser = c.Name, c.Tenant, c.EndUser
 }
 
-// guardedWire is the first protocol version with the write rule.
-const guardedWire = 2
+// guardedWire is the first protocol version with Transaction.guarded, and rightsWire the first with Transaction.restricted
+// and Transaction.system.
+const guardedWire, rightsWire = 2, 3
 
-// Guard subjects t to the write rule if its caller is an end user. An older processor would ignore the rule, so it must
-// refuse t, unless t only reads.
+// Guard gives t the rights of its caller, if that is an end user. An older processor would run t unchecked, so it must
+// refuse t.
 func Guard(t *rkcyv1.Transaction) {
-	t.Guarded = t.GetEndUser()
-	if t.GetGuarded() && t.GetCall().GetAccess() != rkcyv1.Access_ACCESS_READ {
-		t.Wire = max(t.GetWire(), guardedWire)
+	if t.GetEndUser() {
+		t.Guarded, t.Restricted, t.Wire = true, true, max(t.GetWire(), rightsWire)
 	}
 }
 
-// systemWire is the first protocol version with Transaction.system.
-const systemWire = 3
+// GuardLike gives t the rule of the transaction that has checked and scheduled it.
+func GuardLike(t, parent *rkcyv1.Transaction) {
+	if parent.GetRestricted() {
+		Guard(t)
+	} else if parent.GetGuarded() {
+		t.Guarded, t.Wire = true, max(t.GetWire(), guardedWire)
+	}
+}
 
 // RunAsSystem makes t independent of its caller, who still pays for it. An older processor would run t as that caller.
 func RunAsSystem(t *rkcyv1.Transaction) {
 	if HasCaller(t) {
-		t.System, t.Guarded, t.KeptRoles, t.Wire = true, false, nil, max(t.GetWire(), systemWire)
+		t.System, t.KeptRoles, t.Wire = true, nil, max(t.GetWire(), rightsWire)
+		t.Guarded, t.Restricted = false, false
 	}
 }
 

@@ -142,7 +142,7 @@ func (p *goPrinter) accessor() {
 	p.doc("AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.", "")
 	p.P("func (", c, " ", calls, ") AsCaller() ", calls, " { return ", calls, "{", implPackage.Ident("AsCaller"), "(", c, ".tx)} }")
 	if p.isFree("Trusted") {
-		p.doc("Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.", "")
+		p.doc("Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.", "")
 		p.P("func (", c, " ", calls, ") Trusted() ", calls, " { return ", calls, "{", implPackage.Ident("Trusted"), "(", c, ".tx)} }")
 	}
 	if p.memberships != nil {

@@ -38,3 +38,17 @@ func (c *collector) functionRights(r *rpcModel) {
 }
 
 func (r *rpcModel) isSystem() bool { return r.function.GetRights() == rkcyv1.Rights_SYSTEM }
+
+// functionAccess requires a decision for a Concern whose rule would let no function change an instance for an end user.
+func (c *collector) functionAccess(concern *concernModel) {
+	rule, d := concern.visibility, concern.message.Desc
+	isDecided := concernOptions(concern.message).GetFunctions() != rkcyv1.FunctionAccess_FUNCTION_ACCESS_UNSPECIFIED
+	switch {
+	case isDecided && concern.config:
+		c.errorf(d, "only handlers read a config Concern, and no rule applies to them; remove option (rkcy.v1.concern).functions")
+	case !isDecided && !concern.config && c.hasEndUsers && len(rule.Owner) == 0 && rule.Tenant == nil:
+		c.errorf(d, "its instances have neither an owner nor a tenant, so say what functions may do with them for an end user: "+
+			"set option (rkcy.v1.concern).functions to BY_RULE for only what the visibility rule allows, "+
+			"to READ_ALL if they may also read every instance, or to WRITE_ALL if they may read and change every instance")
+	}
+}

@@ -29,6 +29,7 @@ func (c *collector) visibility(concern *concernModel) {
 	}
 	concern.visibility = rule
 	concern.memberships = memberships
+	c.functionAccess(concern)
 	if memberships != nil && (concern.config || concern.insertOnly) {
 		c.errorf(d, option+"membership needs instances that transactions can read; remove config and insert_only")
 	}
@@ -111,10 +112,10 @@ func (c *collector) endUserResponse(m *protogen.Method) {
 	switch {
 	case !access.OpenToEndUsers(edge), edge.GetInternal(), options == nil:
 	case edge.GetAnonymous() && !options.GetVisibility().GetAnonymous():
-		c.errorf(m.Desc, "the rpc is for anonymous users, but they see no %s, so their responses would be empty; "+
+		c.errorf(m.Desc, "the rpc is for anonymous users, but they see no %s, so their responses would be hidden; "+
 			"set public and anonymous in its visibility rule, or return another message", m.Output.Desc.Name())
 	case options.GetVisibility() == nil:
-		c.errorf(m.Desc, "the rpc is for end users, but %s has no visibility rule, so every response would be empty; "+
+		c.errorf(m.Desc, "the rpc is for end users, but %s has no visibility rule, so every response would be hidden; "+
 			"add one, as in option (rkcy.v1.concern).visibility = {owner: \"owner\"}, or return another message", m.Output.Desc.Name())
 	}
 }

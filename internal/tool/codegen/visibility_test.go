@@ -268,7 +268,7 @@ func TestHiddenInstanceLooksMissing(t *testing.T) {
 	})
 	// checked is trusted code that checks the caller itself, which happens after the request's precondition.
 	checked := txn.NewFunction("checked", func(tx txn.Tx, in *guarded.Diary) (*guarded.Diary, error) {
-		d, err := guarded.Diaries(tx).Read(in.GetId()).Get()
+		d, err := guarded.Diaries(tx).Trusted().Read(in.GetId()).Get()
 		if err != nil || d.GetAuthor() == tx.Caller().Name {
 			return d, err
 		}
@@ -304,13 +304,13 @@ func TestPreconditionCannotHideInstanceFromFunction(t *testing.T) {
 			if _, err := txn.Call(tx, read).Get(); txn.CodeOf(err) != errcode.NotFound {
 				return nil, txn.Errorf(errcode.PermissionDenied, "banned")
 			}
-			_, err := guarded.Vaults(tx).Create(&guarded.Vault{Id: "reward"}).Get()
+			_, err := guarded.Vaults(tx).Trusted().Create(&guarded.Vault{Id: "reward"}).Get()
 			return in, err
 		})
 	}
 	for _, f := range []txn.Function{
-		unlessBanned("subject", guarded.VaultRead("v"), "v"),
-		unlessBanned("own precondition", guarded.VaultRead("v").Require(absent), "reward"),
+		unlessBanned("subject", guarded.VaultRead("v").Trusted(), "v"),
+		unlessBanned("own precondition", guarded.VaultRead("v").Trusted().Require(absent), "reward"),
 	} {
 		r := newGuild(t, f)
 		if failure(t, r, mallory, txn.Invoke[*guarded.Gold](f, &guarded.Gold{}).Require(absent).Step) == "" {
@@ -323,7 +323,7 @@ func TestErrorsConcealHiddenValues(t *testing.T) {
 	// Each function finds the hero in a vault, so the request does not contain its key.
 	viaVault := func(name string, call func(tx txn.Tx, key string) error) txn.Function {
 		return txn.NewFunction(name, func(tx txn.Tx, in *guarded.Gold) (*guarded.Gold, error) {
-			v, err := guarded.Vaults(tx).Read("v").Get()
+			v, err := guarded.Vaults(tx).Trusted().Read("v").Get()
 			if err != nil {
 				return nil, err
 			}
@@ -335,12 +335,12 @@ func TestErrorsConcealHiddenValues(t *testing.T) {
 		return err
 	})
 	require := viaVault("require", func(tx txn.Tx, key string) error {
-		_, err := txn.Call(tx, guarded.VaultRead("v").Require(&txn.Precondition{Absent: true})).Get()
+		_, err := txn.Call(tx, guarded.VaultRead("v").Trusted().Require(&txn.Precondition{Absent: true})).Get()
 		return err
 	})
 	duplicate := viaVault("duplicate", func(tx txn.Tx, key string) error {
 		h, err := guarded.Heros(tx).Read(key).Get()
-		guarded.Heros(tx).Create(&guarded.Hero{Id: "copy", Email: h.GetEmail()})
+		guarded.Heros(tx).Trusted().Create(&guarded.Hero{Id: "copy", Email: h.GetEmail()})
 		return err
 	})
 	mail := txn.NewSaga("mail", func(saga txn.Saga, _ *guarded.Gold) (*guarded.Hero, error) {
@@ -431,6 +431,9 @@ func TestAwaitAsCallerSleeps(t *testing.T) {
 
 func TestInvalidVisibilityIsRejected(t *testing.T) {
 	source := func(options, rpc string) string {
+		if !strings.Contains(options, "config") {
+			options = "functions: BY_RULE " + options
+		}
 		return header + `import "rkcy/edge/v1/options.proto"; message Cart { option (rkcy.v1.concern) = {` + options + `};
 			string id = 1 [(rkcy.v1.field).key = true]; string user = 2; int64 total = 3; repeated string friends = 4; string realm = 5; }
 			service S { rpc F(Cart) returns (Cart) { ` + rpc + ` } }`
@@ -474,7 +477,8 @@ func TestInvalidVisibilityIsRejected(t *testing.T) {
 
 		strings.Replace(source(`visibility: {owner: "user", writable: "realm"}`, open+"option (rkcy.v1.crud) = CREATE;"),
 			"realm = 5; }", `realm = 5 [(rkcy.v1.field).refers_to = "Realm"]; }
-			message Realm { option (rkcy.v1.concern) = {}; string id = 1 [(rkcy.v1.field).key = true]; }`, 1): "they see no Realm",
+			message Realm { option (rkcy.v1.concern).functions = BY_RULE;
+			string id = 1 [(rkcy.v1.field).key = true]; }`, 1): "they see no Realm",
 
 		source(`config: true, visibility: {custom: true}`, ""): "needs a handler",
 
@@ -485,12 +489,12 @@ func TestInvalidVisibilityIsRejected(t *testing.T) {
 		source(`visibility: {owner: "user"}`,
 			open+"option (rkcy.v1.crud) = CREATE;"): "list the fields that they may set in visibility.writable",
 
-		source("", open+"option (rkcy.v1.function) = {};"): "every response would be empty",
-		source("", open): "every response would be empty",
+		source("", open+"option (rkcy.v1.function) = {};"): "every response would be hidden",
+		source("", open): "every response would be hidden",
 
 		strings.Replace(source("", "option (rkcy.v1.function) = {};"), "realm", "new_password", 1): "Cart.new_password is a password",
 
-		source(`visibility: {public: true}`, anonymous):                                 "their responses would be empty",
+		source(`visibility: {public: true}`, anonymous):                                 "their responses would be hidden",
 		source(`visibility: {public: true}`, anonymous+"option (rkcy.v1.crud) = READ;"): "they see no Cart, so their calls would fail",
 		source(`visibility: {public: true, anonymous: true, owner: "user"}`,
 			anonymous+"option (rkcy.v1.crud) = DELETE;"): "anonymous users own no Cart",
@@ -501,7 +505,10 @@ func TestInvalidVisibilityIsRejected(t *testing.T) {
 			"a permission restricts only staff",
 		source("", `option (rkcy.v1.function) = {}; option (rkcy.edge.v1.method).permission = "ban users";`): "" +
 			"is not valid for a permission",
-		source("", "option (rkcy.v1.function).rights = SYSTEM;"): "a client must not call",
+		strings.Replace(source("visibility: {public: true}", open), "functions: BY_RULE", "", 1): "say what functions may do with them",
+		source("config: true, functions: READ_ALL", ""):                                          "only handlers read a config Concern",
+		rule(`public: true, claimable: true`):                                                    "claimable",
+		source("", "option (rkcy.v1.function).rights = SYSTEM;"):                                 "a client must not call",
 		source(`visibility: {owner: "user"}`, "option (rkcy.v1.function) = {}; option (rkcy.edge.v1.method).internal = true; }\n"+
 			"rpc G(Cart) returns (Cart) { "+open): "say whose rights it has",
 	} {

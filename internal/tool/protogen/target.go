@@ -57,7 +57,7 @@ func targets() []target {
 	}
 	// Each application of the tests is a target of its own, because their Concerns have the same names.
 	for _, app := range []string{
-		"attempts", "bank", "costs", "forum", "office", "payroll", "profile", "sale", "studio", "team", "teller", "wallet",
+		"attempts", "bank", "costs", "forum", "office", "payroll", "profile", "sale", "studio", "team", "teller", "traps", "wallet",
 	} {
 		known = append(known, target{"test/internal/apps/" + app + "/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}})
 	}

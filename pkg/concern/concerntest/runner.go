@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
+
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
@@ -119,7 +121,8 @@ func NewRunner(t testing.TB, cfg Config) *Runner {
 	if len(r.jobs) > 0 {
 		r.concerns, checked = append(r.concerns, jobrun.Concern()), append(checked, jobrun.Concern())
 	}
-	functions, err := txnfunc.NewSet(slices.Concat(cfg.Functions, jobrun.Functions(r.jobs))...)
+	rules, _ := access.NewRules(cfg.Concerns...) // the engine reports an invalid rule
+	functions, err := txnfunc.NewSet(slices.Concat(rules.CheckingResponses(cfg.Functions), jobrun.Functions(r.jobs))...)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -77,9 +77,9 @@ func (s *scripted) handler(runner txn.Runner) http.Handler {
 			case "length":
 				w.Header().Set("Content-Length", arg)
 			case "create":
-				_, err = txn.Do(r.Context(), runner, rpgv1.PlayerCreate(&rpgv1.Player{Id: arg, Username: arg + "-name"}))
+				_, err = txn.Do(r.Context(), runner, rpgv1.PlayerCreate(&rpgv1.Player{Id: arg, Username: arg + "-name"}).Trusted())
 			case "try": // it goes on after an error
-				_, _ = txn.Do(r.Context(), runner, rpgv1.PlayerCreate(&rpgv1.Player{Id: arg, Username: arg + "-name"}))
+				_, _ = txn.Do(r.Context(), runner, rpgv1.PlayerCreate(&rpgv1.Player{Id: arg, Username: arg + "-name"}).Trusted())
 			case "query":
 				defer txnctx.BeginQuery(r.Context())()
 			case "drip":

@@ -24,6 +24,62 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// FunctionAccess says which instances a function, a saga, a hand-written method or a route may use for an end user.
+type FunctionAccess int32
+
+const (
+	FunctionAccess_FUNCTION_ACCESS_UNSPECIFIED FunctionAccess = 0
+	// It may read what the visibility rule shows the user, and change what the rule lets the user write.
+	FunctionAccess_BY_RULE FunctionAccess = 1
+	// It may also read every instance and every index, as of a table of prizes.
+	FunctionAccess_READ_ALL FunctionAccess = 2
+	// It may read and change every instance, as of a counter.
+	FunctionAccess_WRITE_ALL FunctionAccess = 3
+)
+
+// Enum value maps for FunctionAccess.
+var (
+	FunctionAccess_name = map[int32]string{
+		0: "FUNCTION_ACCESS_UNSPECIFIED",
+		1: "BY_RULE",
+		2: "READ_ALL",
+		3: "WRITE_ALL",
+	}
+	FunctionAccess_value = map[string]int32{
+		"FUNCTION_ACCESS_UNSPECIFIED": 0,
+		"BY_RULE":                     1,
+		"READ_ALL":                    2,
+		"WRITE_ALL":                   3,
+	}
+)
+
+func (x FunctionAccess) Enum() *FunctionAccess {
+	p := new(FunctionAccess)
+	*p = x
+	return p
+}
+
+func (x FunctionAccess) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (FunctionAccess) Descriptor() protoreflect.EnumDescriptor {
+	return file_rkcy_v1_options_proto_enumTypes[0].Descriptor()
+}
+
+func (FunctionAccess) Type() protoreflect.EnumType {
+	return &file_rkcy_v1_options_proto_enumTypes[0]
+}
+
+func (x FunctionAccess) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use FunctionAccess.Descriptor instead.
+func (FunctionAccess) EnumDescriptor() ([]byte, []int) {
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{0}
+}
+
 // Rights says what the calls of a function may do.
 type Rights int32
 
@@ -60,11 +116,11 @@ func (x Rights) String() string {
 }
 
 func (Rights) Descriptor() protoreflect.EnumDescriptor {
-	return file_rkcy_v1_options_proto_enumTypes[0].Descriptor()
+	return file_rkcy_v1_options_proto_enumTypes[1].Descriptor()
 }
 
 func (Rights) Type() protoreflect.EnumType {
-	return &file_rkcy_v1_options_proto_enumTypes[0]
+	return &file_rkcy_v1_options_proto_enumTypes[1]
 }
 
 func (x Rights) Number() protoreflect.EnumNumber {
@@ -73,7 +129,7 @@ func (x Rights) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Rights.Descriptor instead.
 func (Rights) EnumDescriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{0}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{1}
 }
 
 // Crud makes an rpc run a built-in command. The rpc returns the Concern's message, and needs no Go code. In a
@@ -122,11 +178,11 @@ func (x Crud) String() string {
 }
 
 func (Crud) Descriptor() protoreflect.EnumDescriptor {
-	return file_rkcy_v1_options_proto_enumTypes[1].Descriptor()
+	return file_rkcy_v1_options_proto_enumTypes[2].Descriptor()
 }
 
 func (Crud) Type() protoreflect.EnumType {
-	return &file_rkcy_v1_options_proto_enumTypes[1]
+	return &file_rkcy_v1_options_proto_enumTypes[2]
 }
 
 func (x Crud) Number() protoreflect.EnumNumber {
@@ -135,7 +191,7 @@ func (x Crud) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Crud.Descriptor instead.
 func (Crud) EnumDescriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{1}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{2}
 }
 
 // RejectedRetry is what the rejection of a retry says about the earlier attempts of a call.
@@ -175,11 +231,11 @@ func (x External_RejectedRetry) String() string {
 }
 
 func (External_RejectedRetry) Descriptor() protoreflect.EnumDescriptor {
-	return file_rkcy_v1_options_proto_enumTypes[2].Descriptor()
+	return file_rkcy_v1_options_proto_enumTypes[3].Descriptor()
 }
 
 func (External_RejectedRetry) Type() protoreflect.EnumType {
-	return &file_rkcy_v1_options_proto_enumTypes[2]
+	return &file_rkcy_v1_options_proto_enumTypes[3]
 }
 
 func (x External_RejectedRetry) Number() protoreflect.EnumNumber {
@@ -245,6 +301,10 @@ type ConcernOptions struct {
 	// Name of the generated Go function that returns the Concern's definition. Defaults to New and the message's name,
 	// so set it if another message has that name.
 	GoConstructor string `protobuf:"bytes,19,opt,name=go_constructor,json=goConstructor,proto3" json:"go_constructor,omitempty"`
+	// What the program's own code may do for an end user without the mark Trusted. It is BY_RULE, READ_ALL or WRITE_ALL, and
+	// opens nothing to clients. In a program with methods for end users, a Concern whose visibility rule has neither an
+	// owner nor a tenant must set it.
+	Functions     FunctionAccess `protobuf:"varint,21,opt,name=functions,proto3,enum=rkcy.v1.FunctionAccess" json:"functions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -412,6 +472,13 @@ func (x *ConcernOptions) GetGoConstructor() string {
 	return ""
 }
 
+func (x *ConcernOptions) GetFunctions() FunctionAccess {
+	if x != nil {
+		return x.Functions
+	}
+	return FunctionAccess_FUNCTION_ACCESS_UNSPECIFIED
+}
+
 // Membership describes a Concern in which each instance gives one user a role in one tenant.
 type Membership struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -496,6 +563,9 @@ type Visibility struct {
 	// two. Sensitive values within a listed message stay private, unless you list it as in "address.*". Without this
 	// option, only sensitive values are private.
 	Shows *string `protobuf:"bytes,12,opt,name=shows,proto3,oneof" json:"shows,omitempty"`
+	// A function may make its end user the owner of an instance that has none, such as a free seat, and give the instance
+	// back. It requires `owner`.
+	Claimable bool `protobuf:"varint,13,opt,name=claimable,proto3" json:"claimable,omitempty"`
 	// Replaced by `shows`. `rkcy gen` refuses it, and prints the equivalent.
 	Private []string `protobuf:"bytes,4,rep,name=private,proto3" json:"private,omitempty"`
 	// The handler's Visibility method restricts what `public`, `owner` and `tenant` allow. If none of them is set,
@@ -576,6 +646,13 @@ func (x *Visibility) GetShows() string {
 		return *x.Shows
 	}
 	return ""
+}
+
+func (x *Visibility) GetClaimable() bool {
+	if x != nil {
+		return x.Claimable
+	}
+	return false
 }
 
 func (x *Visibility) GetPrivate() []string {
@@ -1493,7 +1570,8 @@ type FunctionOptions struct {
 	// The request's string or integer field that holds the partition key. The function then starts on the worker that
 	// owns its instances. It affects only speed.
 	PartitionKey string `protobuf:"bytes,6,opt,name=partition_key,json=partitionKey,proto3" json:"partition_key,omitempty"`
-	// Whose rights an internal function has. A program with methods for end users must set it for each such function.
+	// Whose rights an internal function has: CALLER or SYSTEM. A program with methods for end users must set it for each
+	// such function.
 	Rights        Rights `protobuf:"varint,7,opt,name=rights,proto3,enum=rkcy.v1.Rights" json:"rights,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1732,7 +1810,7 @@ var File_rkcy_v1_options_proto protoreflect.FileDescriptor
 
 const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\n" +
-	"\x15rkcy/v1/options.proto\x12\arkcy.v1\x1a google/protobuf/descriptor.proto\"\xb5\x05\n" +
+	"\x15rkcy/v1/options.proto\x12\arkcy.v1\x1a google/protobuf/descriptor.proto\"\xec\x05\n" +
 	"\x0eConcernOptions\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x16\n" +
@@ -1760,18 +1838,20 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\n" +
 	"membership\x18\x12 \x01(\v2\x13.rkcy.v1.MembershipR\n" +
 	"membership\x12%\n" +
-	"\x0ego_constructor\x18\x13 \x01(\tR\rgoConstructor\"L\n" +
+	"\x0ego_constructor\x18\x13 \x01(\tR\rgoConstructor\x125\n" +
+	"\tfunctions\x18\x15 \x01(\x0e2\x17.rkcy.v1.FunctionAccessR\tfunctions\"L\n" +
 	"\n" +
 	"Membership\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x12\n" +
-	"\x04role\x18\x03 \x01(\tR\x04role\"\xed\x02\n" +
+	"\x04role\x18\x03 \x01(\tR\x04role\"\x8b\x03\n" +
 	"\n" +
 	"Visibility\x12\x16\n" +
 	"\x06public\x18\x01 \x01(\bR\x06public\x12\x14\n" +
 	"\x05owner\x18\x02 \x03(\tR\x05owner\x12\x16\n" +
 	"\x06tenant\x18\x03 \x01(\tR\x06tenant\x12\x19\n" +
-	"\x05shows\x18\f \x01(\tH\x00R\x05shows\x88\x01\x01\x12\x18\n" +
+	"\x05shows\x18\f \x01(\tH\x00R\x05shows\x88\x01\x01\x12\x1c\n" +
+	"\tclaimable\x18\r \x01(\bR\tclaimable\x12\x18\n" +
 	"\aprivate\x18\x04 \x03(\tR\aprivate\x12\x16\n" +
 	"\x06custom\x18\x05 \x01(\bR\x06custom\x12\x1a\n" +
 	"\bwritable\x18\x06 \x03(\tR\bwritable\x12\x1c\n" +
@@ -1859,7 +1939,12 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\rpartition_key\x18\x06 \x01(\tR\fpartitionKey\x12'\n" +
 	"\x06rights\x18\a \x01(\x0e2\x0f.rkcy.v1.RightsR\x06rights\"$\n" +
 	"\fEventOptions\x12\x14\n" +
-	"\x05topic\x18\x01 \x01(\tR\x05topic*8\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic*[\n" +
+	"\x0eFunctionAccess\x12\x1f\n" +
+	"\x1bFUNCTION_ACCESS_UNSPECIFIED\x10\x00\x12\v\n" +
+	"\aBY_RULE\x10\x01\x12\f\n" +
+	"\bREAD_ALL\x10\x02\x12\r\n" +
+	"\tWRITE_ALL\x10\x03*8\n" +
 	"\x06Rights\x12\x16\n" +
 	"\x12RIGHTS_UNSPECIFIED\x10\x00\x12\n" +
 	"\n" +
@@ -1896,66 +1981,68 @@ func file_rkcy_v1_options_proto_rawDescGZIP() []byte {
 	return file_rkcy_v1_options_proto_rawDescData
 }
 
-var file_rkcy_v1_options_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_rkcy_v1_options_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
 var file_rkcy_v1_options_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_rkcy_v1_options_proto_goTypes = []any{
-	(Rights)(0),                         // 0: rkcy.v1.Rights
-	(Crud)(0),                           // 1: rkcy.v1.Crud
-	(External_RejectedRetry)(0),         // 2: rkcy.v1.External.RejectedRetry
-	(*ConcernOptions)(nil),              // 3: rkcy.v1.ConcernOptions
-	(*Membership)(nil),                  // 4: rkcy.v1.Membership
-	(*Visibility)(nil),                  // 5: rkcy.v1.Visibility
-	(*Readers)(nil),                     // 6: rkcy.v1.Readers
-	(*Index)(nil),                       // 7: rkcy.v1.Index
-	(*Check)(nil),                       // 8: rkcy.v1.Check
-	(*SizeLimit)(nil),                   // 9: rkcy.v1.SizeLimit
-	(*Column)(nil),                      // 10: rkcy.v1.Column
-	(*Unique)(nil),                      // 11: rkcy.v1.Unique
-	(*ForeignKey)(nil),                  // 12: rkcy.v1.ForeignKey
-	(*FieldOptions)(nil),                // 13: rkcy.v1.FieldOptions
-	(*CommandsOptions)(nil),             // 14: rkcy.v1.CommandsOptions
-	(*CommandOptions)(nil),              // 15: rkcy.v1.CommandOptions
-	(*External)(nil),                    // 16: rkcy.v1.External
-	(*FunctionOptions)(nil),             // 17: rkcy.v1.FunctionOptions
-	(*EventOptions)(nil),                // 18: rkcy.v1.EventOptions
-	(*descriptorpb.MessageOptions)(nil), // 19: google.protobuf.MessageOptions
-	(*descriptorpb.FieldOptions)(nil),   // 20: google.protobuf.FieldOptions
-	(*descriptorpb.ServiceOptions)(nil), // 21: google.protobuf.ServiceOptions
-	(*descriptorpb.MethodOptions)(nil),  // 22: google.protobuf.MethodOptions
+	(FunctionAccess)(0),                 // 0: rkcy.v1.FunctionAccess
+	(Rights)(0),                         // 1: rkcy.v1.Rights
+	(Crud)(0),                           // 2: rkcy.v1.Crud
+	(External_RejectedRetry)(0),         // 3: rkcy.v1.External.RejectedRetry
+	(*ConcernOptions)(nil),              // 4: rkcy.v1.ConcernOptions
+	(*Membership)(nil),                  // 5: rkcy.v1.Membership
+	(*Visibility)(nil),                  // 6: rkcy.v1.Visibility
+	(*Readers)(nil),                     // 7: rkcy.v1.Readers
+	(*Index)(nil),                       // 8: rkcy.v1.Index
+	(*Check)(nil),                       // 9: rkcy.v1.Check
+	(*SizeLimit)(nil),                   // 10: rkcy.v1.SizeLimit
+	(*Column)(nil),                      // 11: rkcy.v1.Column
+	(*Unique)(nil),                      // 12: rkcy.v1.Unique
+	(*ForeignKey)(nil),                  // 13: rkcy.v1.ForeignKey
+	(*FieldOptions)(nil),                // 14: rkcy.v1.FieldOptions
+	(*CommandsOptions)(nil),             // 15: rkcy.v1.CommandsOptions
+	(*CommandOptions)(nil),              // 16: rkcy.v1.CommandOptions
+	(*External)(nil),                    // 17: rkcy.v1.External
+	(*FunctionOptions)(nil),             // 18: rkcy.v1.FunctionOptions
+	(*EventOptions)(nil),                // 19: rkcy.v1.EventOptions
+	(*descriptorpb.MessageOptions)(nil), // 20: google.protobuf.MessageOptions
+	(*descriptorpb.FieldOptions)(nil),   // 21: google.protobuf.FieldOptions
+	(*descriptorpb.ServiceOptions)(nil), // 22: google.protobuf.ServiceOptions
+	(*descriptorpb.MethodOptions)(nil),  // 23: google.protobuf.MethodOptions
 }
 var file_rkcy_v1_options_proto_depIdxs = []int32{
-	8,  // 0: rkcy.v1.ConcernOptions.check:type_name -> rkcy.v1.Check
-	11, // 1: rkcy.v1.ConcernOptions.unique:type_name -> rkcy.v1.Unique
-	12, // 2: rkcy.v1.ConcernOptions.foreign_key:type_name -> rkcy.v1.ForeignKey
-	7,  // 3: rkcy.v1.ConcernOptions.index:type_name -> rkcy.v1.Index
-	5,  // 4: rkcy.v1.ConcernOptions.visibility:type_name -> rkcy.v1.Visibility
-	9,  // 5: rkcy.v1.ConcernOptions.size_limit:type_name -> rkcy.v1.SizeLimit
-	4,  // 6: rkcy.v1.ConcernOptions.membership:type_name -> rkcy.v1.Membership
-	6,  // 7: rkcy.v1.Visibility.readers:type_name -> rkcy.v1.Readers
-	10, // 8: rkcy.v1.FieldOptions.column:type_name -> rkcy.v1.Column
-	16, // 9: rkcy.v1.CommandOptions.external:type_name -> rkcy.v1.External
-	2,  // 10: rkcy.v1.External.rejected_retry:type_name -> rkcy.v1.External.RejectedRetry
-	0,  // 11: rkcy.v1.FunctionOptions.rights:type_name -> rkcy.v1.Rights
-	19, // 12: rkcy.v1.concern:extendee -> google.protobuf.MessageOptions
-	19, // 13: rkcy.v1.event:extendee -> google.protobuf.MessageOptions
-	20, // 14: rkcy.v1.field:extendee -> google.protobuf.FieldOptions
-	21, // 15: rkcy.v1.commands:extendee -> google.protobuf.ServiceOptions
-	22, // 16: rkcy.v1.command:extendee -> google.protobuf.MethodOptions
-	22, // 17: rkcy.v1.function:extendee -> google.protobuf.MethodOptions
-	22, // 18: rkcy.v1.crud:extendee -> google.protobuf.MethodOptions
-	22, // 19: rkcy.v1.forward:extendee -> google.protobuf.MethodOptions
-	3,  // 20: rkcy.v1.concern:type_name -> rkcy.v1.ConcernOptions
-	18, // 21: rkcy.v1.event:type_name -> rkcy.v1.EventOptions
-	13, // 22: rkcy.v1.field:type_name -> rkcy.v1.FieldOptions
-	14, // 23: rkcy.v1.commands:type_name -> rkcy.v1.CommandsOptions
-	15, // 24: rkcy.v1.command:type_name -> rkcy.v1.CommandOptions
-	17, // 25: rkcy.v1.function:type_name -> rkcy.v1.FunctionOptions
-	1,  // 26: rkcy.v1.crud:type_name -> rkcy.v1.Crud
-	27, // [27:27] is the sub-list for method output_type
-	27, // [27:27] is the sub-list for method input_type
-	20, // [20:27] is the sub-list for extension type_name
-	12, // [12:20] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	9,  // 0: rkcy.v1.ConcernOptions.check:type_name -> rkcy.v1.Check
+	12, // 1: rkcy.v1.ConcernOptions.unique:type_name -> rkcy.v1.Unique
+	13, // 2: rkcy.v1.ConcernOptions.foreign_key:type_name -> rkcy.v1.ForeignKey
+	8,  // 3: rkcy.v1.ConcernOptions.index:type_name -> rkcy.v1.Index
+	6,  // 4: rkcy.v1.ConcernOptions.visibility:type_name -> rkcy.v1.Visibility
+	10, // 5: rkcy.v1.ConcernOptions.size_limit:type_name -> rkcy.v1.SizeLimit
+	5,  // 6: rkcy.v1.ConcernOptions.membership:type_name -> rkcy.v1.Membership
+	0,  // 7: rkcy.v1.ConcernOptions.functions:type_name -> rkcy.v1.FunctionAccess
+	7,  // 8: rkcy.v1.Visibility.readers:type_name -> rkcy.v1.Readers
+	11, // 9: rkcy.v1.FieldOptions.column:type_name -> rkcy.v1.Column
+	17, // 10: rkcy.v1.CommandOptions.external:type_name -> rkcy.v1.External
+	3,  // 11: rkcy.v1.External.rejected_retry:type_name -> rkcy.v1.External.RejectedRetry
+	1,  // 12: rkcy.v1.FunctionOptions.rights:type_name -> rkcy.v1.Rights
+	20, // 13: rkcy.v1.concern:extendee -> google.protobuf.MessageOptions
+	20, // 14: rkcy.v1.event:extendee -> google.protobuf.MessageOptions
+	21, // 15: rkcy.v1.field:extendee -> google.protobuf.FieldOptions
+	22, // 16: rkcy.v1.commands:extendee -> google.protobuf.ServiceOptions
+	23, // 17: rkcy.v1.command:extendee -> google.protobuf.MethodOptions
+	23, // 18: rkcy.v1.function:extendee -> google.protobuf.MethodOptions
+	23, // 19: rkcy.v1.crud:extendee -> google.protobuf.MethodOptions
+	23, // 20: rkcy.v1.forward:extendee -> google.protobuf.MethodOptions
+	4,  // 21: rkcy.v1.concern:type_name -> rkcy.v1.ConcernOptions
+	19, // 22: rkcy.v1.event:type_name -> rkcy.v1.EventOptions
+	14, // 23: rkcy.v1.field:type_name -> rkcy.v1.FieldOptions
+	15, // 24: rkcy.v1.commands:type_name -> rkcy.v1.CommandsOptions
+	16, // 25: rkcy.v1.command:type_name -> rkcy.v1.CommandOptions
+	18, // 26: rkcy.v1.function:type_name -> rkcy.v1.FunctionOptions
+	2,  // 27: rkcy.v1.crud:type_name -> rkcy.v1.Crud
+	28, // [28:28] is the sub-list for method output_type
+	28, // [28:28] is the sub-list for method input_type
+	21, // [21:28] is the sub-list for extension type_name
+	13, // [13:21] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_options_proto_init() }
@@ -1969,7 +2056,7 @@ func file_rkcy_v1_options_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_options_proto_rawDesc), len(file_rkcy_v1_options_proto_rawDesc)),
-			NumEnums:      3,
+			NumEnums:      4,
 			NumMessages:   16,
 			NumExtensions: 8,
 			NumServices:   0,

@@ -505,7 +505,7 @@ type Step struct {
 	AsCaller bool `protobuf:"varint,16,opt,name=as_caller,json=asCaller,proto3" json:"as_caller,omitempty"`
 	// In an outcome record, the size of a payload that was too large to be kept.
 	OmittedPayloadBytes uint32 `protobuf:"varint,17,opt,name=omitted_payload_bytes,json=omittedPayloadBytes,proto3" json:"omitted_payload_bytes,omitempty"`
-	// The write rule does not apply; see docs/design/write-rule.md.
+	// The write rule does not apply; see docs/design/rights.md.
 	Trusted bool `protobuf:"varint,60,opt,name=trusted,proto3" json:"trusted,omitempty"`
 	// The step schedules a command that is trusted, or a function of the system. This is not a part of the payload, so that a
 	// saga that is waiting replays unchanged when a release adds the mark.
@@ -1024,8 +1024,11 @@ type Transaction struct {
 	Sharers []string `protobuf:"bytes,40,rep,name=sharers,proto3" json:"sharers,omitempty"`
 	// If the transaction is the redriven dead letter of a scheduled call, that call's due time, in Unix ms.
 	OriginalDueMs int64 `protobuf:"varint,32,opt,name=original_due_ms,json=originalDueMs,proto3" json:"original_due_ms,omitempty"`
-	// The write rule applies. It is set for every end user, except in what release 0.1.0 has submitted.
+	// The rule for an end user's calls applies. It is set for every end user, except in what release 0.1.0 has submitted.
 	Guarded bool `protobuf:"varint,60,opt,name=guarded,proto3" json:"guarded,omitempty"`
+	// That rule covers reads and instances without an owner too. It accompanies "guarded", except in what release 0.2.0 has
+	// submitted.
+	Restricted bool `protobuf:"varint,62,opt,name=restricted,proto3" json:"restricted,omitempty"`
 	// A timer or a schedule runs a function of the system, or such a run has scheduled the transaction. No visibility rule
 	// applies, and the application sees no caller. The caller in the fields above only pays for it.
 	System bool `protobuf:"varint,61,opt,name=system,proto3" json:"system,omitempty"`
@@ -1244,6 +1247,13 @@ func (x *Transaction) GetOriginalDueMs() int64 {
 func (x *Transaction) GetGuarded() bool {
 	if x != nil {
 		return x.Guarded
+	}
+	return false
+}
+
+func (x *Transaction) GetRestricted() bool {
+	if x != nil {
+		return x.Restricted
 	}
 	return false
 }
@@ -6290,7 +6300,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12\x12\n" +
 	"\x04busy\x18\x03 \x01(\bR\x04busy\x12\x1d\n" +
 	"\n" +
-	"asks_again\x18\x04 \x01(\bR\tasksAgain\"\xfd\a\n" +
+	"asks_again\x18\x04 \x01(\bR\tasksAgain\"\x9d\b\n" +
 	"\vTransaction\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12$\n" +
 	"\x0esubmit_time_ms\x18\x02 \x01(\x03R\fsubmitTimeMs\x12\x1f\n" +
@@ -6321,7 +6331,10 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x04live\x18\x1f \x01(\x0e2\x10.rkcy.v1.LiveRunR\x04live\x12\x18\n" +
 	"\asharers\x18( \x03(\tR\asharers\x12&\n" +
 	"\x0foriginal_due_ms\x18  \x01(\x03R\roriginalDueMs\x12\x18\n" +
-	"\aguarded\x18< \x01(\bR\aguarded\x12\x16\n" +
+	"\aguarded\x18< \x01(\bR\aguarded\x12\x1e\n" +
+	"\n" +
+	"restricted\x18> \x01(\bR\n" +
+	"restricted\x12\x16\n" +
 	"\x06system\x18= \x01(\bR\x06system\x12\x16\n" +
 	"\x06secret\x18d \x01(\fR\x06secret\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +

@@ -1495,6 +1495,9 @@ func (m *Transaction) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe
 	if m.System {
 		p = wire.Byte(wire.Fixed16(p, 0x03e8), byte(protowire.EncodeBool(m.System)))
 	}
+	if m.Restricted {
+		p = wire.Byte(wire.Fixed16(p, 0x03f0), byte(protowire.EncodeBool(m.Restricted)))
+	}
 	if len(m.Secret) > 0 {
 		if p = wire.Bytes(wire.Fixed16(p, 0x06a2), end, m.Secret); p == nil {
 			return nil
@@ -1588,6 +1591,9 @@ func (m *Transaction) SizeWire(o wire.Mode) (n int) {
 		n += 2 + 1
 	}
 	if m.System {
+		n += 2 + 1
+	}
+	if m.Restricted {
 		n += 2 + 1
 	}
 	if len(m.Secret) > 0 {
@@ -1854,6 +1860,11 @@ func (m *Transaction) mergeWire(h *wire.Heap, s string, o wire.Mode) *Transactio
 			m.System, i = v != 0, after
 			t = wire.Peek(s, i)
 		}
+		if t == 0x03f0 {
+			v, after := wire.ReadNumber(s, i+2)
+			m.Restricted, i = v != 0, after
+			t = wire.Peek(s, i)
+		}
 		if t == 0x06a2 {
 			m.Secret, i = h.ReadBytes(m.Secret, s, i+2, o)
 			t = wire.Peek(s, i)
@@ -1889,8 +1900,9 @@ func (m *Transaction) copyWire(h *wire.Heap, o wire.Mode) *Transaction {
 	c.OriginalDueMs = m.OriginalDueMs
 	c.Guarded = m.Guarded
 	c.System = m.System
+	c.Restricted = m.Restricted
 	if o.Examines() {
-		h.Count(18*len(m.Headers) + 7*len(m.KeptRoles) + 7*len(m.Sharers) + 177)
+		h.Count(18*len(m.Headers) + 7*len(m.KeptRoles) + 7*len(m.Sharers) + 180)
 		if c.Request != "" && !h.Examine(&c.Request, o) {
 			return nil
 		}
@@ -1996,6 +2008,7 @@ func (m *Transaction) equalWire(c *Transaction) bool {
 		slices.Equal(m.Sharers, c.Sharers) &&
 		m.Guarded == c.Guarded &&
 		m.System == c.System &&
+		m.Restricted == c.Restricted &&
 		string(m.Secret) == string(c.Secret) &&
 		string(m.unknownFields) == string(c.unknownFields)
 }

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
@@ -21,10 +22,16 @@ type effects struct {
 	begun     atomic.Bool
 	committed atomic.Bool
 	unknown   atomic.Bool
+	// refusal is the error of a read that the user's rights have refused. It ends the request, or the method could take a hidden
+	// instance for an absent one.
+	refusal atomic.Pointer[txn.Error]
 }
 
 // begin returns an error if step would be the request's second write. Otherwise the caller must call end.
 func (e *effects) begin(step txn.Step) error {
+	if refusal := e.refusal.Load(); refusal != nil {
+		return refusal
+	}
 	if step.ReadOnly() {
 		return nil
 	}
@@ -37,6 +44,9 @@ func (e *effects) begin(step txn.Step) error {
 
 // end notes the result of a transaction, unless it cannot have written.
 func (e *effects) end(ctx context.Context, step txn.Step, err error) {
+	if err != nil && staffnote.IsRefusedRead(txn.AsError(err).Message) {
+		e.refusal.Store(txn.AsError(unrecorded(err)))
+	}
 	switch {
 	case step.ReadOnly():
 	case txnctx.Explaining(ctx):
@@ -86,7 +96,7 @@ func unrecorded(err error) error {
 
 // responseError returns the error of a call of m that has succeeded, but whose response has failed with err, which may be nil.
 func (m *Method) responseError(err error) error {
-	if err == nil || m.ReadOnly {
+	if err == nil || m.ReadOnly || txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeKept {
 		return err
 	}
 	return rpcstatus.UnfinishedError{Err: err}

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -36,9 +37,15 @@ func (v *visibility) mask(r *RequestCtx, resolve access.Resolver, response acces
 		return response.Message, nil
 	}
 	out, hidden, err := v.filter(r.Target.Name, r.Client.Caller, resolve, response)
-	// The zeros of an empty instance would pass for data. A write has committed by now, so it must not fail.
-	if hidden && r.Target.ReadOnly {
-		return nil, txn.Errorf(errcode.NotFound, "the %s does not exist", r.Target.Output.Descriptor().Name())
+	// The zeros of an empty instance would pass for data. A single transaction has checked its response itself, and has let
+	// only that of a delete pass.
+	switch name := r.Target.Output.Descriptor().Name(); {
+	case hidden && r.Target.ReadOnly:
+		return nil, txn.Errorf(errcode.NotFound, "the %s does not exist", name)
+	case hidden && (r.Target.gen == nil || r.Target.saga):
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"the request has succeeded, but the caller may not see the %s that it returns", name).
+			With(errdetail.Outcome, errdetail.OutcomeKept)
 	}
 	return out, err
 }

@@ -47,6 +47,7 @@ type Method struct {
 	Anonymous     bool      // so may anonymous users
 	appliesRules  bool      // it is a method of the platform, which applies the visibility rules itself
 	generated     bool      // the generator has implemented it
+	saga          bool      // as a saga
 	TakesPassword bool      // its request has a field for a password
 	Internal      bool      // clients may not call it
 	System        bool      // it is an internal function with the system's rights, which a schedule may call
@@ -149,6 +150,7 @@ func NewMethod(d protoreflect.MethodDescriptor) (*Method, error) {
 	}
 	function, _ := proto.GetExtension(d.Options(), rkcyv1.E_Function).(*rkcyv1.FunctionOptions)
 	m.System = m.Internal && function.GetRights() == rkcyv1.Rights_SYSTEM
+	m.saga = function.GetSaga()
 	m.maxUserBytes = int(options.GetMaxRequestBytes())
 	m.ignoresUnknown = httprule.IgnoresUnknown(d)
 	m.TakesPassword = protowalk.HasField(d.Input(), sensitive.Password)

@@ -162,6 +162,9 @@ func (c *Invoker) withOptions(ctx context.Context, r *RequestCtx, in any, next f
 	}
 	c.development.warnOfClosedConcern(ctx, m, in)
 	out, err := next(context.WithValue(ctx, requestOptionsKey{}, o))
+	if refusal := o.effects.refusal.Load(); err == nil && refusal != nil {
+		err = refusal
+	}
 	err = txnsubmit.ExplainedBy(ctx, err)
 	// Ask o whether a transaction continues asynchronously. The runner signals that with errAccepted, but the
 	// handler may have replaced that error with another, so the value of err cannot be relied on.

@@ -107,7 +107,7 @@ func Ranks(tx txn.Tx) RankCalls { return RankCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c RankCalls) AsCaller() RankCalls { return RankCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c RankCalls) Trusted() RankCalls { return RankCalls{rkcyimpl.Trusted(c.tx)} }
 
 // RequireRole returns an error with errcode.PermissionDenied if the caller is an end user who is not a member
@@ -366,7 +366,7 @@ func Summonses(tx txn.Tx) SummonsCalls { return SummonsCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c SummonsCalls) AsCaller() SummonsCalls { return SummonsCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c SummonsCalls) Trusted() SummonsCalls { return SummonsCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step SummonsCreate.

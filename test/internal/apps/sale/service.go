@@ -172,7 +172,7 @@ func (service) JoinWaitlist(tx txn.Tx, in *stadiumv1.SeatsRequest) (*stadiumv1.P
 	stadiumv1.Waiters(tx).Ensure(&stadiumv1.Waiter{
 		Id: id, EventId: in.GetEventId(), Buyer: buyer, Count: in.GetCount(), JoinedAt: timestamppb.New(tx.Now()),
 	})
-	rank, err := stadiumv1.Waiters(tx).Queue(in.GetEventId()).Rank(id)
+	rank, err := stadiumv1.Waiters(tx).Trusted().Queue(in.GetEventId()).Rank(id)
 	return &stadiumv1.Place{Position: int64(rank) + 1}, err
 }
 

@@ -109,7 +109,7 @@ func Accounts(tx txn.Tx) AccountCalls { return AccountCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c AccountCalls) AsCaller() AccountCalls { return AccountCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c AccountCalls) Trusted() AccountCalls { return AccountCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step AccountCreate.
@@ -385,7 +385,7 @@ func Markets(tx txn.Tx) MarketCalls { return MarketCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c MarketCalls) AsCaller() MarketCalls { return MarketCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c MarketCalls) Trusted() MarketCalls { return MarketCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step MarketCreate.
@@ -613,7 +613,7 @@ func Orders(tx txn.Tx) OrderCalls { return OrderCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c OrderCalls) AsCaller() OrderCalls { return OrderCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c OrderCalls) Trusted() OrderCalls { return OrderCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step OrderCreate.
@@ -849,7 +849,7 @@ func Trades(tx txn.Tx) TradeCalls { return TradeCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c TradeCalls) AsCaller() TradeCalls { return TradeCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c TradeCalls) Trusted() TradeCalls { return TradeCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step TradeCreate.
@@ -1074,7 +1074,7 @@ func Withdrawals(tx txn.Tx) WithdrawalCalls { return WithdrawalCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c WithdrawalCalls) AsCaller() WithdrawalCalls { return WithdrawalCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c WithdrawalCalls) Trusted() WithdrawalCalls { return WithdrawalCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step WithdrawalCreate.

@@ -472,26 +472,26 @@ var File_credits_v1_credits_proto protoreflect.FileDescriptor
 const file_credits_v1_credits_proto_rawDesc = "" +
 	"\n" +
 	"\x18credits/v1/credits.proto\x12\n" +
-	"credits.v1\x1a\x1bgoogle/protobuf/empty.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"\xac\x01\n" +
+	"credits.v1\x1a\x1bgoogle/protobuf/empty.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"\xb3\x01\n" +
 	"\aAccount\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x18\n" +
 	"\abalance\x18\x02 \x01(\x03R\abalance\x12\x1f\n" +
 	"\vwebhook_url\x18\x03 \x01(\tR\n" +
 	"webhookUrl\x12-\n" +
 	"\x0ewebhook_secret\x18\x04 \x01(\tB\x06\xaa\x86\x19\x028\x01R\rwebhookSecret\x12\x19\n" +
-	"\bkey_hash\x18\x05 \x01(\tR\akeyHash:\x04\xa2\x86\x19\x00\"\x1e\n" +
+	"\bkey_hash\x18\x05 \x01(\tR\akeyHash:\v\xa2\x86\x19\a\x82\x01\x04\x12\x02id\"\x1e\n" +
 	"\x06Amount\x12\x14\n" +
-	"\x05value\x18\x01 \x01(\x03R\x05value\"\xd1\x01\n" +
+	"\x05value\x18\x01 \x01(\x03R\x05value\"\xd4\x01\n" +
 	"\fPaymentEvent\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x18\n" +
 	"\aaccount\x18\x02 \x01(\tR\aaccount\x12\x16\n" +
 	"\x06amount\x18\x03 \x01(\x03R\x06amount\x126\n" +
 	"\breceived\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\breceived\x12!\n" +
-	"\fneeds_review\x18\x05 \x01(\bR\vneedsReview:\x1c\xa2\x86\x19\x18J\breceivedJ\fneeds_review\"d\n" +
+	"\fneeds_review\x18\x05 \x01(\bR\vneedsReview:\x1f\xa2\x86\x19\x1bJ\breceivedJ\fneeds_review\xa8\x01\x01\"g\n" +
 	"\tStatement\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12'\n" +
 	"\aaccount\x18\x02 \x01(\tB\r\xaa\x86\x19\t*\aAccountR\aaccount\x12\x10\n" +
-	"\x03pdf\x18\x03 \x01(\fR\x03pdf:\x04\xa2\x86\x19\x00\"0\n" +
+	"\x03pdf\x18\x03 \x01(\fR\x03pdf:\a\xa2\x86\x19\x03\xa8\x01\x01\"0\n" +
 	"\x14DeleteAccountRequest\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\tR\aaccount\"@\n" +
 	"\fSpendRequest\x12\x18\n" +

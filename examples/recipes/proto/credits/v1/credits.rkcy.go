@@ -97,7 +97,7 @@ func Accounts(tx txn.Tx) AccountCalls { return AccountCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c AccountCalls) AsCaller() AccountCalls { return AccountCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c AccountCalls) Trusted() AccountCalls { return AccountCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step AccountCreate.
@@ -346,7 +346,7 @@ func (c PaymentEventCalls) AsCaller() PaymentEventCalls {
 	return PaymentEventCalls{rkcyimpl.AsCaller(c.tx)}
 }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c PaymentEventCalls) Trusted() PaymentEventCalls {
 	return PaymentEventCalls{rkcyimpl.Trusted(c.tx)}
 }
@@ -554,7 +554,7 @@ func Statements(tx txn.Tx) StatementCalls { return StatementCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c StatementCalls) AsCaller() StatementCalls { return StatementCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c StatementCalls) Trusted() StatementCalls { return StatementCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step StatementCreate.

@@ -81,7 +81,7 @@ func Sessions(tx txn.Tx) SessionCalls { return SessionCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c SessionCalls) AsCaller() SessionCalls { return SessionCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c SessionCalls) Trusted() SessionCalls { return SessionCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step SessionCreate.
@@ -278,7 +278,7 @@ func Inboxes(tx txn.Tx) InboxCalls { return InboxCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c InboxCalls) AsCaller() InboxCalls { return InboxCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c InboxCalls) Trusted() InboxCalls { return InboxCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step InboxCreate.

@@ -79,7 +79,7 @@ func Orgs(tx txn.Tx) OrgCalls { return OrgCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c OrgCalls) AsCaller() OrgCalls { return OrgCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c OrgCalls) Trusted() OrgCalls { return OrgCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step OrgCreate.
@@ -307,7 +307,7 @@ func Members(tx txn.Tx) MemberCalls { return MemberCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c MemberCalls) AsCaller() MemberCalls { return MemberCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c MemberCalls) Trusted() MemberCalls { return MemberCalls{rkcyimpl.Trusted(c.tx)} }
 
 // RequireRole returns an error with errcode.PermissionDenied if the caller is an end user who is not a member
@@ -554,7 +554,7 @@ func Invitations(tx txn.Tx) InvitationCalls { return InvitationCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c InvitationCalls) AsCaller() InvitationCalls { return InvitationCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c InvitationCalls) Trusted() InvitationCalls { return InvitationCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step InvitationCreate.

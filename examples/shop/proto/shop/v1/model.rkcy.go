@@ -98,7 +98,7 @@ func Products(tx txn.Tx) ProductCalls { return ProductCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ProductCalls) AsCaller() ProductCalls { return ProductCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c ProductCalls) Trusted() ProductCalls { return ProductCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step ProductCreate.
@@ -362,7 +362,7 @@ func Carts(tx txn.Tx) CartCalls { return CartCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c CartCalls) AsCaller() CartCalls { return CartCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c CartCalls) Trusted() CartCalls { return CartCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step CartCreate.
@@ -641,7 +641,7 @@ func Orders(tx txn.Tx) OrderCalls { return OrderCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c OrderCalls) AsCaller() OrderCalls { return OrderCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c OrderCalls) Trusted() OrderCalls { return OrderCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step OrderCreate.
@@ -957,7 +957,7 @@ func Reports(tx txn.Tx) ReportCalls { return ReportCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ReportCalls) AsCaller() ReportCalls { return ReportCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c ReportCalls) Trusted() ReportCalls { return ReportCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step ReportCreate.

@@ -838,10 +838,10 @@ var File_tickets_v1_app_proto protoreflect.FileDescriptor
 const file_tickets_v1_app_proto_rawDesc = "" +
 	"\n" +
 	"\x14tickets/v1/app.proto\x12\n" +
-	"tickets.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"I\n" +
+	"tickets.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"L\n" +
 	"\x04Show\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x1e\n" +
-	"\x05title\x18\x02 \x01(\tB\b\xaa\x86\x19\x04 \x01@\x01R\x05title:\t\xa2\x86\x19\x05\x82\x01\x02\b\x01\"\xa4\x03\n" +
+	"\x05title\x18\x02 \x01(\tB\b\xaa\x86\x19\x04 \x01@\x01R\x05title:\f\xa2\x86\x19\b\x82\x01\x02\b\x01\xa8\x01\x01\"\xa6\x03\n" +
 	"\x04Seat\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12#\n" +
 	"\ashow_id\x18\x02 \x01(\tB\n" +
@@ -858,8 +858,8 @@ const file_tickets_v1_app_proto_rawDesc = "" +
 	"\x04HELD\x10\x01\x12\n" +
 	"\n" +
 	"\x06PAYING\x10\x02\x12\b\n" +
-	"\x04SOLD\x10\x03:v\xa2\x86\x19rJ\x15show_id, state, priceR)\n" +
-	"\tavailable\x12\ashow_id\x1a\x05price\"\fstate = FREE\x82\x01-\b\x01\x12\x06holderb!show_id, price, state, held_until\"\x1e\n" +
+	"\x04SOLD\x10\x03:x\xa2\x86\x19tJ\x15show_id, state, priceR)\n" +
+	"\tavailable\x12\ashow_id\x1a\x05price\"\fstate = FREE\x82\x01/\b\x01\x12\x06holderb!show_id, price, state, held_untilh\x01\"\x1e\n" +
 	"\bCustomer\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x1c\n" +
 	"\x04Card\x12\x14\n" +

@@ -338,7 +338,7 @@ var File_theater_v1_theater_proto protoreflect.FileDescriptor
 const file_theater_v1_theater_proto_rawDesc = "" +
 	"\n" +
 	"\x18theater/v1/theater.proto\x12\n" +
-	"theater.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"\x99\x02\n" +
+	"theater.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"\x9b\x02\n" +
 	"\x04Seat\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x17\n" +
 	"\ashow_id\x18\x02 \x01(\tR\x06showId\x12\x14\n" +
@@ -347,9 +347,9 @@ const file_theater_v1_theater_proto_rawDesc = "" +
 	"\x06holder\x18\x05 \x01(\tR\x06holder\"\x1b\n" +
 	"\x05State\x12\b\n" +
 	"\x04FREE\x10\x00\x12\b\n" +
-	"\x04HELD\x10\x01:g\xa2\x86\x19cR\x12\n" +
+	"\x04HELD\x10\x01:i\xa2\x86\x19eR\x12\n" +
 	"\aby_show\x12\ashow_idR)\n" +
-	"\tavailable\x12\ashow_id\x1a\x05price\"\fstate = FREE\x82\x01!\b\x01\x12\x06holderb\x15show_id, price, state\"\x1d\n" +
+	"\tavailable\x12\ashow_id\x1a\x05price\"\fstate = FREE\x82\x01#\b\x01\x12\x06holderb\x15show_id, price, stateh\x01\"\x1d\n" +
 	"\vSeatRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"&\n" +
 	"\vShowRequest\x12\x17\n" +

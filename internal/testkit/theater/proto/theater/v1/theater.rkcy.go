@@ -80,7 +80,7 @@ func Seats(tx txn.Tx) SeatCalls { return SeatCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c SeatCalls) AsCaller() SeatCalls { return SeatCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c SeatCalls) Trusted() SeatCalls { return SeatCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step SeatCreate.

@@ -236,16 +236,16 @@ var File_account_account_proto protoreflect.FileDescriptor
 
 const file_account_account_proto_rawDesc = "" +
 	"\n" +
-	"\x15account/account.proto\x12\x0egolden.account\x1a\x15rkcy/v1/options.proto\"A\n" +
+	"\x15account/account.proto\x12\x0egolden.account\x1a\x15rkcy/v1/options.proto\"D\n" +
 	"\aAccount\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x18\n" +
-	"\abalance\x18\x02 \x01(\x03R\abalance:\x04\xa2\x86\x19\x00\"\x1e\n" +
+	"\abalance\x18\x02 \x01(\x03R\abalance:\a\xa2\x86\x19\x03\xa8\x01\x03\"\x1e\n" +
 	"\x06Amount\x12\x14\n" +
-	"\x05value\x18\x01 \x01(\x03R\x05value\"r\n" +
+	"\x05value\x18\x01 \x01(\x03R\x05value\"u\n" +
 	"\aInvoice\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x19\n" +
 	"\bpayee_id\x18\x02 \x01(\tR\apayeeId\x12.\n" +
-	"\x06amount\x18\x03 \x01(\v2\x16.golden.account.AmountR\x06amount:\x04\xa2\x86\x19\x00\"J\n" +
+	"\x06amount\x18\x03 \x01(\v2\x16.golden.account.AmountR\x06amount:\a\xa2\x86\x19\x03\xa8\x01\x03\"J\n" +
 	"\n" +
 	"PayRequest\x12\x1d\n" +
 	"\n" +

@@ -96,7 +96,7 @@ func Accounts(tx txn.Tx) AccountCalls { return AccountCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c AccountCalls) AsCaller() AccountCalls { return AccountCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c AccountCalls) Trusted() AccountCalls { return AccountCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step AccountCreate.
@@ -336,7 +336,7 @@ func Invoices(tx txn.Tx) InvoiceCalls { return InvoiceCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c InvoiceCalls) AsCaller() InvoiceCalls { return InvoiceCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c InvoiceCalls) Trusted() InvoiceCalls { return InvoiceCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step InvoiceCreate.

@@ -295,7 +295,7 @@ var File_awkward_awkward_proto protoreflect.FileDescriptor
 
 const file_awkward_awkward_proto_rawDesc = "" +
 	"\n" +
-	"\x15awkward/awkward.proto\x12\x0egolden.awkward\x1a\x19google/protobuf/any.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15rkcy/v1/options.proto\"\xad\x05\n" +
+	"\x15awkward/awkward.proto\x12\x0egolden.awkward\x1a\x19google/protobuf/any.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15rkcy/v1/options.proto\"\xb0\x05\n" +
 	"\x05Place\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x13\n" +
 	"\x04tags\x18\x02 \x03(\tR\x05words\x12\x14\n" +
@@ -317,7 +317,7 @@ const file_awkward_awkward_proto_rawDesc = "" +
 	"\x04from\x18\x02 \x01(\v2\x1d.golden.awkward.Place.AddressR\x04from\x1aZ\n" +
 	"\rBranchesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x123\n" +
-	"\x05value\x18\x02 \x01(\v2\x1d.golden.awkward.Place.AddressR\x05value:\x028\x01:\x04\xa2\x86\x19\x00BRZPgithub.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/awkwardb\x06proto3"
+	"\x05value\x18\x02 \x01(\v2\x1d.golden.awkward.Place.AddressR\x05value:\x028\x01:\a\xa2\x86\x19\x03\xa8\x01\x03BRZPgithub.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/awkwardb\x06proto3"
 
 var (
 	file_awkward_awkward_proto_rawDescOnce sync.Once

@@ -78,7 +78,7 @@ func Places(tx txn.Tx) PlaceCalls { return PlaceCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c PlaceCalls) AsCaller() PlaceCalls { return PlaceCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c PlaceCalls) Trusted() PlaceCalls { return PlaceCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step PlaceCreate.

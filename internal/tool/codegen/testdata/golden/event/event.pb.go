@@ -193,11 +193,11 @@ var File_event_event_proto protoreflect.FileDescriptor
 
 const file_event_event_proto_rawDesc = "" +
 	"\n" +
-	"\x11event/event.proto\x12\fgolden.event\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15rkcy/v1/options.proto\"N\n" +
+	"\x11event/event.proto\x12\fgolden.event\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15rkcy/v1/options.proto\"Q\n" +
 	"\x04Bill\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x14\n" +
 	"\x05cents\x18\x02 \x01(\x03R\x05cents\x12\x12\n" +
-	"\x04paid\x18\x03 \x01(\x03R\x04paid:\x04\xa2\x86\x19\x00\"\x1f\n" +
+	"\x04paid\x18\x03 \x01(\x03R\x04paid:\a\xa2\x86\x19\x03\xa8\x01\x03\"\x1f\n" +
 	"\aPayment\x12\x14\n" +
 	"\x05cents\x18\x01 \x01(\x03R\x05cents\"w\n" +
 	"\bBillPaid\x12\x17\n" +

@@ -92,7 +92,7 @@ func Bills(tx txn.Tx) BillCalls { return BillCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c BillCalls) AsCaller() BillCalls { return BillCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c BillCalls) Trusted() BillCalls { return BillCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step BillCreate.

@@ -345,7 +345,7 @@ var File_existing_existing_proto protoreflect.FileDescriptor
 
 const file_existing_existing_proto_rawDesc = "" +
 	"\n" +
-	"\x17existing/existing.proto\x12\x0fgolden.existing\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15rkcy/v1/options.proto\"\x8a\b\n" +
+	"\x17existing/existing.proto\x12\x0fgolden.existing\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15rkcy/v1/options.proto\"\x8d\b\n" +
 	"\x05Order\x12 \n" +
 	"\x02id\x18\x01 \x01(\tB\x10\xaa\x86\x19\f\b\x01J\b\x12\x06bigintR\x02id\x129\n" +
 	"\vcustomer_id\x18\x02 \x01(\tB\x18\xaa\x86\x19\x14J\x12\n" +
@@ -369,18 +369,18 @@ const file_existing_existing_proto_rawDesc = "" +
 	"\acountry\x18\r \x01(\tB\x14\xaa\x86\x19\x10J\x0e\x12\fcharacter(2)R\acountry\x12#\n" +
 	"\x03due\x18\x0e \x01(\tB\f\xaa\x86\x19\bJ\x06\x12\x04dateH\x03R\x03due\x88\x01\x01\x12+\n" +
 	"\x05email\x18\x0f \x01(\tB\x15\xaa\x86\x19\x11J\x0f\x12\rpublic.citextR\x05email\x12\x16\n" +
-	"\x06secret\x18\x10 \x01(\fR\x06secret:\xb0\x01\xa2\x86\x19\xab\x01\x12\x06Orders \x01*\x04shop2?\n" +
+	"\x06secret\x18\x10 \x01(\fR\x06secret:\xb3\x01\xa2\x86\x19\xae\x01\x12\x06Orders \x01*\x04shop2?\n" +
 	"\x12orders_total_check\x12)((total >= (0)::numeric) AND (items > 0)):E\n" +
 	"\x0eorder_customer\x12\n" +
 	"customerId\x12\n" +
 	"created_at\x1a\x1b(state = 'new'::shop.state)B\x11\n" +
-	"\x05email\x12\bCustomerB\v\n" +
+	"\x05email\x12\bCustomer\xa8\x01\x03B\v\n" +
 	"\t_discountB\x06\n" +
 	"\x04_rawB\a\n" +
 	"\x05_noteB\x06\n" +
-	"\x04_due\".\n" +
+	"\x04_due\"1\n" +
 	"\bCustomer\x12\x1c\n" +
-	"\x05email\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x05email:\x04\xa2\x86\x19\x00\"\xb8\x01\n" +
+	"\x05email\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x05email:\a\xa2\x86\x19\x03\xa8\x01\x03\"\xbb\x01\n" +
 	"\x04Seat\x12\x89\x01\n" +
 	"\x02id\x18\x01 \x01(\tBy\xaa\x86\x19u\b\x01J\r\n" +
 	"\x05event\x12\x04uuidJ\v\n" +
@@ -389,10 +389,10 @@ const file_existing_existing_proto_rawDesc = "" +
 	"\x05state\x12\n" +
 	"shop.state\x1a\x03new\x1a\x04paidJ!\n" +
 	"\x05since\x12\x18timestamp with time zoneR\x02id\x12\x16\n" +
-	"\x06holder\x18\x02 \x01(\tR\x06holder:\f\xa2\x86\x19\b\x12\x04seat \x01\"Z\n" +
+	"\x06holder\x18\x02 \x01(\tR\x06holder:\x0f\xa2\x86\x19\v\x12\x04seat \x01\xa8\x01\x03\"]\n" +
 	"\x05Price\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x123\n" +
-	"\x06amount\x18\x02 \x01(\tB\x1b\xaa\x86\x19\x17J\x15\x12\rnumeric(12,2)*\x040.00R\x06amount:\x04\xa2\x86\x19\x00BSZQgithub.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/existingb\x06proto3"
+	"\x06amount\x18\x02 \x01(\tB\x1b\xaa\x86\x19\x17J\x15\x12\rnumeric(12,2)*\x040.00R\x06amount:\a\xa2\x86\x19\x03\xa8\x01\x03BSZQgithub.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/existingb\x06proto3"
 
 var (
 	file_existing_existing_proto_rawDescOnce sync.Once

@@ -123,7 +123,7 @@ func Orders(tx txn.Tx) OrderCalls { return OrderCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c OrderCalls) AsCaller() OrderCalls { return OrderCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c OrderCalls) Trusted() OrderCalls { return OrderCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step OrderCreate.
@@ -359,7 +359,7 @@ func Customers(tx txn.Tx) CustomerCalls { return CustomerCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c CustomerCalls) AsCaller() CustomerCalls { return CustomerCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c CustomerCalls) Trusted() CustomerCalls { return CustomerCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step CustomerCreate.
@@ -594,7 +594,7 @@ func Seats(tx txn.Tx) SeatCalls { return SeatCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c SeatCalls) AsCaller() SeatCalls { return SeatCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c SeatCalls) Trusted() SeatCalls { return SeatCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step SeatCreate.
@@ -811,7 +811,7 @@ func Prices(tx txn.Tx) PriceCalls { return PriceCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c PriceCalls) AsCaller() PriceCalls { return PriceCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c PriceCalls) Trusted() PriceCalls { return PriceCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step PriceCreate.

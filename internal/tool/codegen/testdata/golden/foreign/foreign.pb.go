@@ -83,10 +83,10 @@ var File_foreign_foreign_proto protoreflect.FileDescriptor
 
 const file_foreign_foreign_proto_rawDesc = "" +
 	"\n" +
-	"\x15foreign/foreign.proto\x12\x0egolden.foreign\x1a\x1dforeign/payload/payload.proto\x1a\x1bgoogle/protobuf/empty.proto\x1a\x1egoogle/protobuf/wrappers.proto\x1a\x15rkcy/v1/options.proto\"=\n" +
+	"\x15foreign/foreign.proto\x12\x0egolden.foreign\x1a\x1dforeign/payload/payload.proto\x1a\x1bgoogle/protobuf/empty.proto\x1a\x1egoogle/protobuf/wrappers.proto\x1a\x15rkcy/v1/options.proto\"@\n" +
 	"\aCounter\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x04\xa2\x86\x19\x002\x8e\x01\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\a\xa2\x86\x19\x03\xa8\x01\x032\x8e\x01\n" +
 	"\x0fCounterCommands\x12.\n" +
 	"\x03Add\x12\x12.golden.payload.In\x1a\x13.golden.payload.Out\x12<\n" +
 	"\x05Reset\x12\x16.google.protobuf.Empty\x1a\x1b.google.protobuf.Int64Value\x1a\r\xb2\x86\x19\t\n" +

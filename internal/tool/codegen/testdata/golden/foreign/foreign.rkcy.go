@@ -95,7 +95,7 @@ func Counters(tx txn.Tx) CounterCalls { return CounterCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c CounterCalls) AsCaller() CounterCalls { return CounterCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c CounterCalls) Trusted() CounterCalls { return CounterCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step CounterCreate.

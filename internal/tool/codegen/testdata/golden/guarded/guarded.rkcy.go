@@ -118,7 +118,7 @@ func Heros(tx txn.Tx) HeroCalls { return HeroCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c HeroCalls) AsCaller() HeroCalls { return HeroCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c HeroCalls) Trusted() HeroCalls { return HeroCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step HeroCreate.
@@ -449,7 +449,7 @@ func Diaries(tx txn.Tx) DiaryCalls { return DiaryCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c DiaryCalls) AsCaller() DiaryCalls { return DiaryCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c DiaryCalls) Trusted() DiaryCalls { return DiaryCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step DiaryCreate.
@@ -656,7 +656,7 @@ func Ledgers(tx txn.Tx) LedgerCalls { return LedgerCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c LedgerCalls) AsCaller() LedgerCalls { return LedgerCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c LedgerCalls) Trusted() LedgerCalls { return LedgerCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step LedgerCreate.
@@ -862,7 +862,7 @@ func Clubs(tx txn.Tx) ClubCalls { return ClubCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ClubCalls) AsCaller() ClubCalls { return ClubCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c ClubCalls) Trusted() ClubCalls { return ClubCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step ClubCreate.
@@ -1106,7 +1106,7 @@ func Ranks(tx txn.Tx) RankCalls { return RankCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c RankCalls) AsCaller() RankCalls { return RankCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c RankCalls) Trusted() RankCalls { return RankCalls{rkcyimpl.Trusted(c.tx)} }
 
 // RequireRole returns an error with errcode.PermissionDenied if the caller is an end user who is not a member
@@ -1318,7 +1318,7 @@ func Vaults(tx txn.Tx) VaultCalls { return VaultCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c VaultCalls) AsCaller() VaultCalls { return VaultCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c VaultCalls) Trusted() VaultCalls { return VaultCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step VaultCreate.

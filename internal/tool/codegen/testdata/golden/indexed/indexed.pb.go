@@ -253,21 +253,21 @@ var File_indexed_indexed_proto protoreflect.FileDescriptor
 
 const file_indexed_indexed_proto_rawDesc = "" +
 	"\n" +
-	"\x15indexed/indexed.proto\x12\x0egolden.indexed\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15rkcy/v1/options.proto\"\xbd\x02\n" +
+	"\x15indexed/indexed.proto\x12\x0egolden.indexed\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15rkcy/v1/options.proto\"\xc0\x02\n" +
 	"\bShipment\x129\n" +
 	"\x02id\x18\x01 \x01(\tB)\xaa\x86\x19%\b\x01J\x11\n" +
 	"\x06s_w_id\x12\aintegerJ\x0e\n" +
 	"\x04s_id\x12\x06bigintR\x02id\x120\n" +
 	"\bcustomer\x18\x02 \x01(\tB\x14\xaa\x86\x19\x10J\x0e\x12\fcharacter(8)R\bcustomer\x12\x1d\n" +
 	"\acarrier\x18\x03 \x01(\x05H\x00R\acarrier\x88\x01\x01\x12(\n" +
-	"\x05total\x18\x04 \x01(\tB\x12\xaa\x86\x19\x0eJ\f\x12\anumeric*\x010R\x05total:o\xa2\x86\x19k \x01R\x1f\n" +
+	"\x05total\x18\x04 \x01(\tB\x12\xaa\x86\x19\x0eJ\f\x12\anumeric*\x010R\x05total:r\xa2\x86\x19n \x01R\x1f\n" +
 	"\vby_customer\x12\x06s_w_id\x12\bcustomerR!\n" +
 	"\n" +
 	"by_carrier\x12\acarrier\x1a\n" +
 	"total descR#\n" +
-	"\x06unsent\x12\x06s_w_id\x1a\x02id\"\rNOT carrier:*B\n" +
+	"\x06unsent\x12\x06s_w_id\x1a\x02id\"\rNOT carrier:*\xa8\x01\x03B\n" +
 	"\n" +
-	"\b_carrier\"\xca\x03\n" +
+	"\b_carrier\"\xcd\x03\n" +
 	"\x06Ticket\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\tR\x04type\x122\n" +
@@ -281,11 +281,11 @@ const file_indexed_indexed_proto_rawDesc = "" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\x0e\n" +
 	"\n" +
-	"STATE_OPEN\x10\x01:\x88\x01\xa2\x86\x19\x83\x01R\x1f\n" +
+	"STATE_OPEN\x10\x01:\x8b\x01\xa2\x86\x19\x86\x01R\x1f\n" +
 	"\x05queue\x1a\x05state\x1a\x03due\x1a\n" +
 	"score descR/\n" +
 	"\bby_kinds\x12\x04type\x12\x05state\x12\x03due\x12\x06urgent\x12\x03tag\x12\x04sizeR/\n" +
-	"\bby_owner\x12\x05owner\x1a\ttype desc\x1a\x03tag\x1a\x06urgent\x1a\x04sizeB\b\n" +
+	"\bby_owner\x12\x05owner\x1a\ttype desc\x1a\x03tag\x1a\x06urgent\x1a\x04size\xa8\x01\x03B\b\n" +
 	"\x06_ownerBRZPgithub.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexedb\x06proto3"
 
 var (

@@ -120,7 +120,7 @@ func Shipments(tx txn.Tx) ShipmentCalls { return ShipmentCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ShipmentCalls) AsCaller() ShipmentCalls { return ShipmentCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c ShipmentCalls) Trusted() ShipmentCalls { return ShipmentCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step ShipmentCreate.
@@ -383,7 +383,7 @@ func Tickets(tx txn.Tx) TicketCalls { return TicketCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c TicketCalls) AsCaller() TicketCalls { return TicketCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c TicketCalls) Trusted() TicketCalls { return TicketCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step TicketCreate.

@@ -458,7 +458,7 @@ var File_kinds_kinds_proto protoreflect.FileDescriptor
 
 const file_kinds_kinds_proto_rawDesc = "" +
 	"\n" +
-	"\x11kinds/kinds.proto\x12\fgolden.kinds\x1a\x15rkcy/v1/options.proto\"\xa1\n" +
+	"\x11kinds/kinds.proto\x12\fgolden.kinds\x1a\x15rkcy/v1/options.proto\"\xa4\n" +
 	"\n" +
 	"\n" +
 	"Everything\x12\x16\n" +
@@ -510,7 +510,7 @@ const file_kinds_kinds_proto_rawDesc = "" +
 	"manyString\x12\x1d\n" +
 	"\n" +
 	"many_bytes\x188 \x03(\fR\tmanyBytes\x121\n" +
-	"\tmany_enum\x189 \x03(\x0e2\x14.golden.kinds.ColourR\bmanyEnum:\x04\xa2\x86\x19\x00B\r\n" +
+	"\tmany_enum\x189 \x03(\x0e2\x14.golden.kinds.ColourR\bmanyEnum:\a\xa2\x86\x19\x03\xa8\x01\x03B\r\n" +
 	"\v_maybe_boolB\x0e\n" +
 	"\f_maybe_int32B\x0f\n" +
 	"\r_maybe_uint32B\x0e\n" +
@@ -520,13 +520,13 @@ const file_kinds_kinds_proto_rawDesc = "" +
 	"\r_maybe_doubleB\x0f\n" +
 	"\r_maybe_stringB\x0e\n" +
 	"\f_maybe_bytesB\r\n" +
-	"\v_maybe_enum\"\x9d\x01\n" +
+	"\v_maybe_enum\"\xa0\x01\n" +
 	"\aIndexed\x12\x18\n" +
 	"\x02id\x18\x01 \x01(\tB\b\xaa\x86\x19\x04\b\x01\x10\x01R\x02id\x12\x1a\n" +
 	"\x04name\x18\x02 \x01(\tB\x06\xaa\x86\x19\x02\x10\x01R\x04name\x12\x1e\n" +
 	"\x06digest\x18\x03 \x01(\fB\x06\xaa\x86\x19\x02\x10\x01R\x06digest\x12\x1a\n" +
 	"\x04rank\x18\x04 \x01(\x03B\x06\xaa\x86\x19\x02\x10\x01R\x04rank\x12\x1a\n" +
-	"\x04tags\x18\x05 \x03(\tB\x06\xaa\x86\x19\x02\x10\x01R\x04tags:\x04\xa2\x86\x19\x00*0\n" +
+	"\x04tags\x18\x05 \x03(\tB\x06\xaa\x86\x19\x02\x10\x01R\x04tags:\a\xa2\x86\x19\x03\xa8\x01\x03*0\n" +
 	"\x06Colour\x12\x16\n" +
 	"\x12COLOUR_UNSPECIFIED\x10\x00\x12\x0e\n" +
 	"\n" +

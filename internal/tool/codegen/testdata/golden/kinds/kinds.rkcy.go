@@ -78,7 +78,7 @@ func Everythings(tx txn.Tx) EverythingCalls { return EverythingCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c EverythingCalls) AsCaller() EverythingCalls { return EverythingCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c EverythingCalls) Trusted() EverythingCalls { return EverythingCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step EverythingCreate.
@@ -309,7 +309,7 @@ func Indexeds(tx txn.Tx) IndexedCalls { return IndexedCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c IndexedCalls) AsCaller() IndexedCalls { return IndexedCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c IndexedCalls) Trusted() IndexedCalls { return IndexedCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step IndexedCreate.

@@ -310,7 +310,7 @@ var File_nested_nested_proto protoreflect.FileDescriptor
 
 const file_nested_nested_proto_rawDesc = "" +
 	"\n" +
-	"\x13nested/nested.proto\x12\rgolden.nested\x1a\x19google/protobuf/any.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1egoogle/protobuf/wrappers.proto\x1a\x15rkcy/v1/options.proto\"\xa4\t\n" +
+	"\x13nested/nested.proto\x12\rgolden.nested\x1a\x19google/protobuf/any.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1egoogle/protobuf/wrappers.proto\x1a\x15rkcy/v1/options.proto\"\xa7\t\n" +
 	"\x04Tree\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12,\n" +
 	"\x04leaf\x18\x02 \x01(\v2\x18.golden.nested.Tree.LeafR\x04leaf\x120\n" +
@@ -346,7 +346,7 @@ const file_nested_nested_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\v2\x18.golden.nested.Tree.LeafR\x05value:\x028\x01\x1a9\n" +
 	"\vByBoolEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\bR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01:\x04\xa2\x86\x19\x00B\a\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01:\a\xa2\x86\x19\x03\xa8\x01\x03B\a\n" +
 	"\x05fruitBQZOgithub.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/nestedb\x06proto3"
 
 var (

@@ -78,7 +78,7 @@ func Trees(tx txn.Tx) TreeCalls { return TreeCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c TreeCalls) AsCaller() TreeCalls { return TreeCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c TreeCalls) Trusted() TreeCalls { return TreeCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step TreeCreate.

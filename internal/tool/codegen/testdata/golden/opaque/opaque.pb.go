@@ -184,14 +184,14 @@ var File_opaque_opaque_proto protoreflect.FileDescriptor
 
 const file_opaque_opaque_proto_rawDesc = "" +
 	"\n" +
-	"\x13opaque/opaque.proto\x12\rgolden.opaque\x1a!google/protobuf/go_features.proto\x1a\x15rkcy/v1/options.proto\"\x94\x01\n" +
+	"\x13opaque/opaque.proto\x12\rgolden.opaque\x1a!google/protobuf/go_features.proto\x1a\x15rkcy/v1/options.proto\"\x97\x01\n" +
 	"\x06Violin\x12\x1e\n" +
 	"\x06string\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x06string\x12\x1c\n" +
 	"\x05reset\x18\x02 \x01(\tB\x06\xaa\x86\x19\x02 \x01R\x05reset\x12,\n" +
 	"\n" +
 	"descriptor\x18\x03 \x01(\tB\f\xaa\x86\x19\b*\x06ViolinR\n" +
 	"descriptor\x12\x18\n" +
-	"\amarshal\x18\x04 \x03(\tR\amarshal:\x04\xa2\x86\x19\x00\"0\n" +
+	"\amarshal\x18\x04 \x03(\tR\amarshal:\a\xa2\x86\x19\x03\xa8\x01\x03\"0\n" +
 	"\x06Tuning\x12\x1e\n" +
 	"\x06string\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x06string:\x06\xa2\x86\x19\x02\x18\x01B[ZOgithub.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/opaque\x92\x03\a\xd2>\x02\x10\x03\b\x02b\beditionsp\xe8\a"
 

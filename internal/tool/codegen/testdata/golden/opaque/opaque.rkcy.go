@@ -76,7 +76,7 @@ func Violins(tx txn.Tx) ViolinCalls { return ViolinCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ViolinCalls) AsCaller() ViolinCalls { return ViolinCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c ViolinCalls) Trusted() ViolinCalls { return ViolinCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step ViolinCreate.

@@ -166,10 +166,10 @@ var File_readonly_readonly_proto protoreflect.FileDescriptor
 
 const file_readonly_readonly_proto_rawDesc = "" +
 	"\n" +
-	"\x17readonly/readonly.proto\x12\x0fgolden.readonly\x1a\x15rkcy/v1/options.proto\";\n" +
+	"\x17readonly/readonly.proto\x12\x0fgolden.readonly\x1a\x15rkcy/v1/options.proto\">\n" +
 	"\x05Shelf\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x14\n" +
-	"\x05books\x18\x02 \x03(\tR\x05books:\x04\xa2\x86\x19\x00\"\x1e\n" +
+	"\x05books\x18\x02 \x03(\tR\x05books:\a\xa2\x86\x19\x03\xa8\x01\x03\"\x1e\n" +
 	"\bQuestion\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\"\x1a\n" +
 	"\x06Answer\x12\x10\n" +

@@ -102,7 +102,7 @@ func Shelfs(tx txn.Tx) ShelfCalls { return ShelfCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ShelfCalls) AsCaller() ShelfCalls { return ShelfCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c ShelfCalls) Trusted() ShelfCalls { return ShelfCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step ShelfCreate.

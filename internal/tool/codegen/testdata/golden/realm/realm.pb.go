@@ -211,10 +211,10 @@ var File_realm_realm_proto protoreflect.FileDescriptor
 
 const file_realm_realm_proto_rawDesc = "" +
 	"\n" +
-	"\x11realm/realm.proto\x12\fgolden.realm\x1a\x15rkcy/v1/options.proto\"G\n" +
+	"\x11realm/realm.proto\x12\fgolden.realm\x1a\x15rkcy/v1/options.proto\"J\n" +
 	"\x05Realm\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x1c\n" +
-	"\ttransfers\x18\x02 \x01(\x03R\ttransfers:\b\xa2\x86\x19\x04Z\x02id\"\xa5\x02\n" +
+	"\ttransfers\x18\x02 \x01(\x03R\ttransfers:\v\xa2\x86\x19\aZ\x02id\xa8\x01\x03\"\xa8\x02\n" +
 	"\x05Purse\x121\n" +
 	"\x02id\x18\x01 \x01(\tB!\xaa\x86\x19\x1d\b\x01J\r\n" +
 	"\x05realm\x12\x04textJ\n" +
@@ -223,19 +223,19 @@ const file_realm_realm_proto_rawDesc = "" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x18\n" +
 	"\asponsor\x18\x03 \x01(\tR\asponsor\x12\x1c\n" +
 	"\x05email\x18\x04 \x01(\tB\x06\xaa\x86\x19\x02 \x01R\x05email\x12\x12\n" +
-	"\x04gold\x18\x05 \x01(\x03R\x04gold:\x86\x01\xa2\x86\x19\x81\x01:\x1b\n" +
+	"\x04gold\x18\x05 \x01(\x03R\x04gold:\x89\x01\xa2\x86\x19\x84\x01:\x1b\n" +
 	"\vpurse_owner\x12\x05realm\x12\x05ownerR\x1b\n" +
 	"\aby_gold\x12\x05realm\x1a\tgold descR\x18\n" +
 	"\bby_owner\x12\x05owner\x12\x05realmR$\n" +
 	"\n" +
-	"by_sponsor\x12\asponsor\"\rsponsor != ''Z\x05realm\"z\n" +
+	"by_sponsor\x12\asponsor\"\rsponsor != ''Z\x05realm\xa8\x01\x01\"}\n" +
 	"\x05Guild\x121\n" +
 	"\x02id\x18\x01 \x01(\tB!\xaa\x86\x19\x1d\b\x01J\n" +
 	"\n" +
 	"\x02id\x12\x04uuidJ\r\n" +
 	"\x05realm\x12\x04textR\x02id\x12\x14\n" +
-	"\x05rules\x18\x02 \x01(\bR\x05rules:(\xa2\x86\x19$:\x1b\n" +
-	"\vguild_ruler\x12\x05realm\x1a\x05rulesZ\x05realm2\x88\x01\n" +
+	"\x05rules\x18\x02 \x01(\bR\x05rules:+\xa2\x86\x19':\x1b\n" +
+	"\vguild_ruler\x12\x05realm\x1a\x05rulesZ\x05realm\xa8\x01\x032\x88\x01\n" +
 	"\bRegistry\x12=\n" +
 	"\vCreatePurse\x12\x13.golden.realm.Purse\x1a\x13.golden.realm.Purse\"\x04І\x19\x01\x12=\n" +
 	"\vCreateGuild\x12\x13.golden.realm.Guild\x1a\x13.golden.realm.Guild\"\x04І\x19\x01BPZNgithub.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/realmb\x06proto3"

@@ -81,7 +81,7 @@ func Realms(tx txn.Tx) RealmCalls { return RealmCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c RealmCalls) AsCaller() RealmCalls { return RealmCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c RealmCalls) Trusted() RealmCalls { return RealmCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step RealmCreate.
@@ -312,7 +312,7 @@ func Purses(tx txn.Tx) PurseCalls { return PurseCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c PurseCalls) AsCaller() PurseCalls { return PurseCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c PurseCalls) Trusted() PurseCalls { return PurseCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step PurseCreate.
@@ -628,7 +628,7 @@ func Guilds(tx txn.Tx) GuildCalls { return GuildCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c GuildCalls) AsCaller() GuildCalls { return GuildCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c GuildCalls) Trusted() GuildCalls { return GuildCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step GuildCreate.

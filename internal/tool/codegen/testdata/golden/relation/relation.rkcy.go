@@ -76,7 +76,7 @@ func Companies(tx txn.Tx) CompanyCalls { return CompanyCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c CompanyCalls) AsCaller() CompanyCalls { return CompanyCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c CompanyCalls) Trusted() CompanyCalls { return CompanyCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step CompanyCreate.
@@ -313,7 +313,7 @@ func Employees(tx txn.Tx) EmployeeCalls { return EmployeeCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c EmployeeCalls) AsCaller() EmployeeCalls { return EmployeeCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c EmployeeCalls) Trusted() EmployeeCalls { return EmployeeCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step EmployeeCreate.
@@ -544,7 +544,7 @@ func Subsidiaries(tx txn.Tx) SubsidiaryCalls { return SubsidiaryCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c SubsidiaryCalls) AsCaller() SubsidiaryCalls { return SubsidiaryCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c SubsidiaryCalls) Trusted() SubsidiaryCalls { return SubsidiaryCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step SubsidiaryCreate.

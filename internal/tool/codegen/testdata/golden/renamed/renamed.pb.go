@@ -132,14 +132,14 @@ var File_renamed_renamed_proto protoreflect.FileDescriptor
 
 const file_renamed_renamed_proto_rawDesc = "" +
 	"\n" +
-	"\x15renamed/renamed.proto\x12\x0egolden.renamed\x1a\x15rkcy/v1/options.proto\"^\n" +
+	"\x15renamed/renamed.proto\x12\x0egolden.renamed\x1a\x15rkcy/v1/options.proto\"a\n" +
 	"\x04User\x12\x1c\n" +
 	"\x05order\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x05order\x12\x1e\n" +
 	"\x06select\x18\x02 \x01(\tB\x06\xaa\x86\x19\x02\x10\x01R\x06select\x12\x12\n" +
-	"\x04type\x18\x03 \x01(\x05R\x04type:\x04\xa2\x86\x19\x00\"4\n" +
+	"\x04type\x18\x03 \x01(\x05R\x04type:\a\xa2\x86\x19\x03\xa8\x01\x03\"7\n" +
 	"\x05Thing\x12\x16\n" +
-	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id:\x13\xa2\x86\x19\x0f\n" +
-	"\x06object\x12\x05groupB\\ZZgithub.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/renamed;renamedpbb\x06proto3"
+	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id:\x16\xa2\x86\x19\x12\n" +
+	"\x06object\x12\x05group\xa8\x01\x03B\\ZZgithub.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/renamed;renamedpbb\x06proto3"
 
 var (
 	file_renamed_renamed_proto_rawDescOnce sync.Once

@@ -76,7 +76,7 @@ func Users(tx txn.Tx) UserCalls { return UserCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c UserCalls) AsCaller() UserCalls { return UserCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c UserCalls) Trusted() UserCalls { return UserCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step UserCreate.
@@ -279,7 +279,7 @@ func Things(tx txn.Tx) ThingCalls { return ThingCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ThingCalls) AsCaller() ThingCalls { return ThingCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c ThingCalls) Trusted() ThingCalls { return ThingCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step ThingCreate.

@@ -166,10 +166,10 @@ var File_saga_saga_proto protoreflect.FileDescriptor
 
 const file_saga_saga_proto_rawDesc = "" +
 	"\n" +
-	"\x0fsaga/saga.proto\x12\vgolden.saga\x1a\x15rkcy/v1/options.proto\"=\n" +
+	"\x0fsaga/saga.proto\x12\vgolden.saga\x1a\x15rkcy/v1/options.proto\"@\n" +
 	"\x05Stock\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x16\n" +
-	"\x06pieces\x18\x02 \x01(\x03R\x06pieces:\x04\xa2\x86\x19\x00\"\x1f\n" +
+	"\x06pieces\x18\x02 \x01(\x03R\x06pieces:\a\xa2\x86\x19\x03\xa8\x01\x03\"\x1f\n" +
 	"\x05Order\x12\x16\n" +
 	"\x06pieces\x18\x01 \x01(\x03R\x06pieces\"!\n" +
 	"\vReservation\x12\x12\n" +

@@ -254,19 +254,19 @@ var File_shop_shop_proto protoreflect.FileDescriptor
 
 const file_shop_shop_proto_rawDesc = "" +
 	"\n" +
-	"\x0fshop/shop.proto\x12\vgolden.shop\x1a\x15rkcy/v1/options.proto\"\x9e\x01\n" +
+	"\x0fshop/shop.proto\x12\vgolden.shop\x1a\x15rkcy/v1/options.proto\"\xa1\x01\n" +
 	"\x05Stock\x12!\n" +
 	"\x02id\x18\x01 \x01(\tB\x11\xaa\x86\x19\r\b\x01J\t\x12\aintegerR\x02id\x12\x16\n" +
 	"\x06amount\x18\x02 \x01(\x05R\x06amount\x12\x14\n" +
-	"\x05price\x18\x03 \x01(\x05R\x05price:D\xa2\x86\x19@\n" +
+	"\x05price\x18\x03 \x01(\x05R\x05price:G\xa2\x86\x19C\n" +
 	"\n" +
 	"shop_stock\x12\x05stock \x01*\x04shop2#\n" +
-	"\x12stock_amount_check\x12\r(amount >= 0)\"\x9d\x01\n" +
+	"\x12stock_amount_check\x12\r(amount >= 0)\xa8\x01\x03\"\xa0\x01\n" +
 	"\x06Wallet\x12 \n" +
 	"\x02id\x18\x01 \x01(\tB\x10\xaa\x86\x19\f\b\x01J\b\x12\x06bigintR\x02id\x12\x14\n" +
-	"\x05cents\x18\x02 \x01(\x03R\x05cents:[\xa2\x86\x19W\n" +
+	"\x05cents\x18\x02 \x01(\x03R\x05cents:^\xa2\x86\x19Z\n" +
 	"\vshop_wallet\x12\x06wallet \x01*\x04shop2\"\n" +
-	"\x12wallet_cents_check\x12\f(cents >= 0)r\x14visit_wallet_id_fkey\"5\n" +
+	"\x12wallet_cents_check\x12\f(cents >= 0)r\x14visit_wallet_id_fkey\xa8\x01\x03\"5\n" +
 	"\x05Order\x12\x16\n" +
 	"\x06pieces\x18\x01 \x01(\x05R\x06pieces\x12\x14\n" +
 	"\x05cents\x18\x02 \x01(\x03R\x05cents\"l\n" +

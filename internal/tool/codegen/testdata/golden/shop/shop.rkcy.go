@@ -114,7 +114,7 @@ func Stocks(tx txn.Tx) StockCalls { return StockCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c StockCalls) AsCaller() StockCalls { return StockCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c StockCalls) Trusted() StockCalls { return StockCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step StockCreate.
@@ -381,7 +381,7 @@ func Wallets(tx txn.Tx) WalletCalls { return WalletCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c WalletCalls) AsCaller() WalletCalls { return WalletCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c WalletCalls) Trusted() WalletCalls { return WalletCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step WalletCreate.

@@ -2609,7 +2609,7 @@ var File_rkcy_accounts_v1_accounts_proto protoreflect.FileDescriptor
 
 const file_rkcy_accounts_v1_accounts_proto_rawDesc = "" +
 	"\n" +
-	"\x1frkcy/accounts/v1/accounts.proto\x12\x10rkcy.accounts.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"\xf1\x04\n" +
+	"\x1frkcy/accounts/v1/accounts.proto\x12\x10rkcy.accounts.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"\xf4\x04\n" +
 	"\vUserAccount\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x1e\n" +
 	"\x05email\x18\x02 \x01(\tB\b\xaa\x86\x19\x04 \x01@\x01R\x05email\x12\x1c\n" +
@@ -2626,23 +2626,23 @@ const file_rkcy_accounts_v1_accounts_proto_rawDesc = "" +
 	"\n" +
 	"identities\x18\f \x03(\v2\x1a.rkcy.accounts.v1.IdentityB\x06\xaa\x86\x19\x02P\x01R\n" +
 	"identities\x12!\n" +
-	"\fformer_email\x18\r \x01(\tR\vformerEmail:\x04\xa2\x86\x19\x00\"w\n" +
+	"\fformer_email\x18\r \x01(\tR\vformerEmail:\a\xa2\x86\x19\x03\xa8\x01\x03\"w\n" +
 	"\bIdentity\x12\x1a\n" +
 	"\bprovider\x18\x01 \x01(\tR\bprovider\x12\x16\n" +
 	"\x06issuer\x18\x02 \x01(\tR\x06issuer\x12\x18\n" +
 	"\asubject\x18\x03 \x01(\tR\asubject\x12\x1d\n" +
 	"\n" +
-	"by_request\x18\x04 \x01(\bR\tbyRequest\"V\n" +
+	"by_request\x18\x04 \x01(\bR\tbyRequest\"Y\n" +
 	"\rIdentityOwner\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x18\n" +
-	"\aaccount\x18\x02 \x01(\tR\aaccount:\x13\xa2\x86\x19\x0f\n" +
-	"\ruser_identity\"\x8e\x02\n" +
+	"\aaccount\x18\x02 \x01(\tR\aaccount:\x16\xa2\x86\x19\x12\n" +
+	"\ruser_identity\xa8\x01\x03\"\x91\x02\n" +
 	"\aMailbox\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12B\n" +
 	"\bsign_ups\x18\x02 \x03(\v2\x1f.rkcy.accounts.v1.PendingSignUpB\x06\xaa\x86\x19\x02P\x01R\asignUps\x12C\n" +
 	"\x10sign_ups_full_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\rsignUpsFullAt\x12N\n" +
-	"\x15confirmations_full_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x13confirmationsFullAt:\x12\xa2\x86\x19\x0e\n" +
-	"\fuser_mailbox\"\xe7\x01\n" +
+	"\x15confirmations_full_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x13confirmationsFullAt:\x15\xa2\x86\x19\x11\n" +
+	"\fuser_mailbox\xa8\x01\x03\"\xe7\x01\n" +
 	"\rPendingSignUp\x120\n" +
 	"\x04form\x18\x01 \x01(\v2\x1c.rkcy.accounts.v1.SignUpFormR\x04form\x12\x12\n" +
 	"\x04link\x18\x02 \x01(\fR\x04link\x12\x16\n" +
@@ -2682,13 +2682,13 @@ const file_rkcy_accounts_v1_accounts_proto_rawDesc = "" +
 	"\aCONFIRM\x10\x01\x12\t\n" +
 	"\x05RESET\x10\x02\x12\x10\n" +
 	"\fCHANGE_EMAIL\x10\x03\x12\b\n" +
-	"\x04USED\x10\x04\"\xdb\x01\n" +
+	"\x04USED\x10\x04\"\xde\x01\n" +
 	"\x0eRevocationPage\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x126\n" +
 	"\aentries\x18\x02 \x03(\v2\x1c.rkcy.accounts.v1.RevocationR\aentries\x12\x1a\n" +
 	"\bprevious\x18\x03 \x01(\tR\bprevious\x12E\n" +
-	"\x10previous_expires\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x0fpreviousExpires:\x16\xa2\x86\x19\x12\n" +
-	"\x10user_revocations\"X\n" +
+	"\x10previous_expires\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x0fpreviousExpires:\x19\xa2\x86\x19\x15\n" +
+	"\x10user_revocations\xa8\x01\x03\"X\n" +
 	"\n" +
 	"Revocation\x12\x14\n" +
 	"\x05login\x18\x01 \x01(\tR\x05login\x124\n" +

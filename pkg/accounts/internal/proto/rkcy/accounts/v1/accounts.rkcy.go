@@ -87,7 +87,7 @@ func (c UserAccountCalls) AsCaller() UserAccountCalls {
 	return UserAccountCalls{rkcyimpl.AsCaller(c.tx)}
 }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c UserAccountCalls) Trusted() UserAccountCalls { return UserAccountCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step UserAccountCreate.
@@ -333,7 +333,7 @@ func (c IdentityOwnerCalls) AsCaller() IdentityOwnerCalls {
 	return IdentityOwnerCalls{rkcyimpl.AsCaller(c.tx)}
 }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c IdentityOwnerCalls) Trusted() IdentityOwnerCalls {
 	return IdentityOwnerCalls{rkcyimpl.Trusted(c.tx)}
 }
@@ -534,7 +534,7 @@ func Mailboxes(tx txn.Tx) MailboxCalls { return MailboxCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c MailboxCalls) AsCaller() MailboxCalls { return MailboxCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c MailboxCalls) Trusted() MailboxCalls { return MailboxCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step MailboxCreate.
@@ -740,7 +740,7 @@ func (c RevocationPageCalls) AsCaller() RevocationPageCalls {
 	return RevocationPageCalls{rkcyimpl.AsCaller(c.tx)}
 }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c RevocationPageCalls) Trusted() RevocationPageCalls {
 	return RevocationPageCalls{rkcyimpl.Trusted(c.tx)}
 }

@@ -142,11 +142,11 @@ var File_attempts_v1_attempts_proto protoreflect.FileDescriptor
 
 const file_attempts_v1_attempts_proto_rawDesc = "" +
 	"\n" +
-	"\x1aattempts/v1/attempts.proto\x12\vattempts.v1\x1a\x1bgoogle/protobuf/empty.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"p\n" +
+	"\x1aattempts/v1/attempts.proto\x12\vattempts.v1\x1a\x1bgoogle/protobuf/empty.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"s\n" +
 	"\aGuarded\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x1a\n" +
 	"\battempts\x18\x02 \x01(\x05R\battempts\x12+\n" +
-	"\rpassword_hash\x18\x03 \x01(\tB\x06\xaa\x86\x19\x02P\x01R\fpasswordHash:\x04\xa2\x86\x19\x00\"=\n" +
+	"\rpassword_hash\x18\x03 \x01(\tB\x06\xaa\x86\x19\x02P\x01R\fpasswordHash:\a\xa2\x86\x19\x03\xa8\x01\x03\"=\n" +
 	"\vCredentials\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bpassword\x18\x02 \x01(\tR\bpassword2\xd1\x01\n" +

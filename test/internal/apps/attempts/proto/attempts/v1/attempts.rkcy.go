@@ -80,7 +80,7 @@ func Guardeds(tx txn.Tx) GuardedCalls { return GuardedCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c GuardedCalls) AsCaller() GuardedCalls { return GuardedCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c GuardedCalls) Trusted() GuardedCalls { return GuardedCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step GuardedCreate.

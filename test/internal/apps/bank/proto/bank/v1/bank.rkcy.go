@@ -91,7 +91,7 @@ func Accounts(tx txn.Tx) AccountCalls { return AccountCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c AccountCalls) AsCaller() AccountCalls { return AccountCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c AccountCalls) Trusted() AccountCalls { return AccountCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step AccountCreate.
@@ -354,7 +354,7 @@ func Wallets(tx txn.Tx) WalletCalls { return WalletCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c WalletCalls) AsCaller() WalletCalls { return WalletCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c WalletCalls) Trusted() WalletCalls { return WalletCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step WalletCreate.

@@ -89,7 +89,7 @@ func Counters(tx txn.Tx) CounterCalls { return CounterCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c CounterCalls) AsCaller() CounterCalls { return CounterCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c CounterCalls) Trusted() CounterCalls { return CounterCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step CounterCreate.
@@ -314,7 +314,7 @@ func Invoices(tx txn.Tx) InvoiceCalls { return InvoiceCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c InvoiceCalls) AsCaller() InvoiceCalls { return InvoiceCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c InvoiceCalls) Trusted() InvoiceCalls { return InvoiceCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step InvoiceCreate.
@@ -513,7 +513,7 @@ func Products(tx txn.Tx) ProductCalls { return ProductCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ProductCalls) AsCaller() ProductCalls { return ProductCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c ProductCalls) Trusted() ProductCalls { return ProductCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step ProductCreate.
@@ -719,7 +719,7 @@ func Articles(tx txn.Tx) ArticleCalls { return ArticleCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ArticleCalls) AsCaller() ArticleCalls { return ArticleCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c ArticleCalls) Trusted() ArticleCalls { return ArticleCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step ArticleCreate.
@@ -942,7 +942,7 @@ func Scores(tx txn.Tx) ScoreCalls { return ScoreCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ScoreCalls) AsCaller() ScoreCalls { return ScoreCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c ScoreCalls) Trusted() ScoreCalls { return ScoreCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step ScoreCreate.
@@ -1189,7 +1189,7 @@ func Members(tx txn.Tx) MemberCalls { return MemberCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c MemberCalls) AsCaller() MemberCalls { return MemberCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c MemberCalls) Trusted() MemberCalls { return MemberCalls{rkcyimpl.Trusted(c.tx)} }
 
 // RequireRole returns an error with errcode.PermissionDenied if the caller is an end user who is not a member
@@ -1401,7 +1401,7 @@ func Notices(tx txn.Tx) NoticeCalls { return NoticeCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c NoticeCalls) AsCaller() NoticeCalls { return NoticeCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c NoticeCalls) Trusted() NoticeCalls { return NoticeCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step NoticeCreate.

@@ -82,7 +82,7 @@ func Articles(tx txn.Tx) ArticleCalls { return ArticleCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ArticleCalls) AsCaller() ArticleCalls { return ArticleCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c ArticleCalls) Trusted() ArticleCalls { return ArticleCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step ArticleCreate.
@@ -287,7 +287,7 @@ func Notes(tx txn.Tx) NoteCalls { return NoteCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c NoteCalls) AsCaller() NoteCalls { return NoteCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c NoteCalls) Trusted() NoteCalls { return NoteCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step NoteCreate.
@@ -521,7 +521,7 @@ func Members(tx txn.Tx) MemberCalls { return MemberCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c MemberCalls) AsCaller() MemberCalls { return MemberCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c MemberCalls) Trusted() MemberCalls { return MemberCalls{rkcyimpl.Trusted(c.tx)} }
 
 // RequireRole returns an error with errcode.PermissionDenied if the caller is an end user who is not a member

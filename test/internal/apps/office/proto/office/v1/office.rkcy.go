@@ -82,7 +82,7 @@ func Notes(tx txn.Tx) NoteCalls { return NoteCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c NoteCalls) AsCaller() NoteCalls { return NoteCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c NoteCalls) Trusted() NoteCalls { return NoteCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step NoteCreate.
@@ -339,7 +339,7 @@ func Profiles(tx txn.Tx) ProfileCalls { return ProfileCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ProfileCalls) AsCaller() ProfileCalls { return ProfileCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c ProfileCalls) Trusted() ProfileCalls { return ProfileCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step ProfileCreate.
@@ -605,7 +605,7 @@ func Boards(tx txn.Tx) BoardCalls { return BoardCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c BoardCalls) AsCaller() BoardCalls { return BoardCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c BoardCalls) Trusted() BoardCalls { return BoardCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step BoardCreate.
@@ -812,7 +812,7 @@ func Ledgers(tx txn.Tx) LedgerCalls { return LedgerCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c LedgerCalls) AsCaller() LedgerCalls { return LedgerCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c LedgerCalls) Trusted() LedgerCalls { return LedgerCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step LedgerCreate.

@@ -80,7 +80,7 @@ func Employees(tx txn.Tx) EmployeeCalls { return EmployeeCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c EmployeeCalls) AsCaller() EmployeeCalls { return EmployeeCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c EmployeeCalls) Trusted() EmployeeCalls { return EmployeeCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step EmployeeCreate.

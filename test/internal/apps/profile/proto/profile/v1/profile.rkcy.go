@@ -94,7 +94,7 @@ func Profiles(tx txn.Tx) ProfileCalls { return ProfileCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ProfileCalls) AsCaller() ProfileCalls { return ProfileCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c ProfileCalls) Trusted() ProfileCalls { return ProfileCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step ProfileCreate.

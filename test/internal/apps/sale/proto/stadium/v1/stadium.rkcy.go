@@ -82,7 +82,7 @@ func Events(tx txn.Tx) EventCalls { return EventCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c EventCalls) AsCaller() EventCalls { return EventCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c EventCalls) Trusted() EventCalls { return EventCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step EventCreate.
@@ -291,7 +291,7 @@ func Sections(tx txn.Tx) SectionCalls { return SectionCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c SectionCalls) AsCaller() SectionCalls { return SectionCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c SectionCalls) Trusted() SectionCalls { return SectionCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step SectionCreate.
@@ -555,7 +555,7 @@ func Rows(tx txn.Tx) RowCalls { return RowCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c RowCalls) AsCaller() RowCalls { return RowCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c RowCalls) Trusted() RowCalls { return RowCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step RowCreate.
@@ -812,7 +812,7 @@ func Seats(tx txn.Tx) SeatCalls { return SeatCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c SeatCalls) AsCaller() SeatCalls { return SeatCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c SeatCalls) Trusted() SeatCalls { return SeatCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step SeatCreate.
@@ -1051,7 +1051,7 @@ func Orders(tx txn.Tx) OrderCalls { return OrderCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c OrderCalls) AsCaller() OrderCalls { return OrderCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c OrderCalls) Trusted() OrderCalls { return OrderCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step OrderCreate.
@@ -1365,7 +1365,7 @@ func Waiters(tx txn.Tx) WaiterCalls { return WaiterCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c WaiterCalls) AsCaller() WaiterCalls { return WaiterCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c WaiterCalls) Trusted() WaiterCalls { return WaiterCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step WaiterCreate.
@@ -1585,7 +1585,7 @@ func Tickets(tx txn.Tx) TicketCalls { return TicketCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c TicketCalls) AsCaller() TicketCalls { return TicketCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c TicketCalls) Trusted() TicketCalls { return TicketCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step TicketCreate.

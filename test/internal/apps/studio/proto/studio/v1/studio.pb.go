@@ -659,13 +659,13 @@ var File_studio_v1_studio_proto protoreflect.FileDescriptor
 
 const file_studio_v1_studio_proto_rawDesc = "" +
 	"\n" +
-	"\x16studio/v1/studio.proto\x12\tstudio.v1\x1a\x19google/protobuf/any.proto\x1a google/protobuf/field_mask.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"{\n" +
+	"\x16studio/v1/studio.proto\x12\tstudio.v1\x1a\x19google/protobuf/any.proto\x1a google/protobuf/field_mask.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"~\n" +
 	"\aStaffer\x121\n" +
 	"\x02id\x18\x01 \x01(\tB!\xaa\x86\x19\x1d\b\x01J\v\n" +
 	"\x03org\x12\x04textJ\f\n" +
 	"\x04user\x12\x04textR\x02id\x12#\n" +
-	"\x04role\x18\x02 \x01(\x0e2\x0f.studio.v1.RoleR\x04role:\x18\xa2\x86\x19\x14\x92\x01\x11\n" +
-	"\x03org\x12\x04user\x1a\x04role\"\xf4\x01\n" +
+	"\x04role\x18\x02 \x01(\x0e2\x0f.studio.v1.RoleR\x04role:\x1b\xa2\x86\x19\x17\x92\x01\x11\n" +
+	"\x03org\x12\x04user\x1a\x04role\xa8\x01\x01\"\xf4\x01\n" +
 	"\aBooking\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x1a\n" +
 	"\bcustomer\x18\x02 \x01(\tR\bcustomer\x12\x10\n" +

@@ -110,7 +110,7 @@ func Staffers(tx txn.Tx) StafferCalls { return StafferCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c StafferCalls) AsCaller() StafferCalls { return StafferCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c StafferCalls) Trusted() StafferCalls { return StafferCalls{rkcyimpl.Trusted(c.tx)} }
 
 // RequireRole returns an error with errcode.PermissionDenied if the caller is an end user who is not a member
@@ -330,7 +330,7 @@ func Bookings(tx txn.Tx) BookingCalls { return BookingCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c BookingCalls) AsCaller() BookingCalls { return BookingCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c BookingCalls) Trusted() BookingCalls { return BookingCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step BookingCreate.
@@ -582,7 +582,7 @@ func Tutors(tx txn.Tx) TutorCalls { return TutorCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c TutorCalls) AsCaller() TutorCalls { return TutorCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c TutorCalls) Trusted() TutorCalls { return TutorCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step TutorCreate.
@@ -794,7 +794,7 @@ func Carts(tx txn.Tx) CartCalls { return CartCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c CartCalls) AsCaller() CartCalls { return CartCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c CartCalls) Trusted() CartCalls { return CartCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step CartCreate.
@@ -997,7 +997,7 @@ func Items(tx txn.Tx) ItemCalls { return ItemCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c ItemCalls) AsCaller() ItemCalls { return ItemCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c ItemCalls) Trusted() ItemCalls { return ItemCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step ItemCreate.

@@ -80,7 +80,7 @@ func Orgs(tx txn.Tx) OrgCalls { return OrgCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c OrgCalls) AsCaller() OrgCalls { return OrgCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c OrgCalls) Trusted() OrgCalls { return OrgCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step OrgCreate.
@@ -308,7 +308,7 @@ func Members(tx txn.Tx) MemberCalls { return MemberCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c MemberCalls) AsCaller() MemberCalls { return MemberCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c MemberCalls) Trusted() MemberCalls { return MemberCalls{rkcyimpl.Trusted(c.tx)} }
 
 // RequireRole returns an error with errcode.PermissionDenied if the caller is an end user who is not a member
@@ -555,7 +555,7 @@ func Invitations(tx txn.Tx) InvitationCalls { return InvitationCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c InvitationCalls) AsCaller() InvitationCalls { return InvitationCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c InvitationCalls) Trusted() InvitationCalls { return InvitationCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step InvitationCreate.
@@ -814,7 +814,7 @@ func Docs(tx txn.Tx) DocCalls { return DocCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c DocCalls) AsCaller() DocCalls { return DocCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c DocCalls) Trusted() DocCalls { return DocCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step DocCreate.
@@ -1107,7 +1107,7 @@ func Tasks(tx txn.Tx) TaskCalls { return TaskCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c TaskCalls) AsCaller() TaskCalls { return TaskCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c TaskCalls) Trusted() TaskCalls { return TaskCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step TaskCreate.
@@ -1328,7 +1328,7 @@ func Invoices(tx txn.Tx) InvoiceCalls { return InvoiceCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c InvoiceCalls) AsCaller() InvoiceCalls { return InvoiceCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c InvoiceCalls) Trusted() InvoiceCalls { return InvoiceCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step InvoiceCreate.

@@ -338,14 +338,14 @@ var File_teller_v1_teller_proto protoreflect.FileDescriptor
 
 const file_teller_v1_teller_proto_rawDesc = "" +
 	"\n" +
-	"\x16teller/v1/teller.proto\x12\tteller.v1\x1a\x1bgoogle/protobuf/empty.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"\x8e\x01\n" +
+	"\x16teller/v1/teller.proto\x12\tteller.v1\x1a\x1bgoogle/protobuf/empty.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"\x91\x01\n" +
 	"\aAccount\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x16\n" +
 	"\x06branch\x18\x02 \x01(\x05R\x06branch\x12\x18\n" +
 	"\abalance\x18\x03 \x01(\x03R\abalance\x12\x14\n" +
-	"\x05stamp\x18\x04 \x01(\x03R\x05stamp:#\xa2\x86\x19\x1fR\x1d\n" +
+	"\x05stamp\x18\x04 \x01(\x03R\x05stamp:&\xa2\x86\x19\"R\x1d\n" +
 	"\n" +
-	"by_balance\x12\x06branch\x1a\abalance\"G\n" +
+	"by_balance\x12\x06branch\x1a\abalance\xa8\x01\x03\"G\n" +
 	"\aChanges\x12\x16\n" +
 	"\x06delete\x18\x01 \x03(\tR\x06delete\x12$\n" +
 	"\x03put\x18\x02 \x03(\v2\x12.teller.v1.AccountR\x03put\"\xce\x01\n" +

@@ -82,7 +82,7 @@ func Accounts(tx txn.Tx) AccountCalls { return AccountCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c AccountCalls) AsCaller() AccountCalls { return AccountCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c AccountCalls) Trusted() AccountCalls { return AccountCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step AccountCreate.

@@ -88,7 +88,7 @@ func Wallets(tx txn.Tx) WalletCalls { return WalletCalls{tx} }
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c WalletCalls) AsCaller() WalletCalls { return WalletCalls{rkcyimpl.AsCaller(c.tx)} }
 
-// Trusted returns the instances for calls that may change those of other users; see txn.TypedStep.Trusted.
+// Trusted returns the instances for calls that may read and change those of other users; see txn.TypedStep.Trusted.
 func (c WalletCalls) Trusted() WalletCalls { return WalletCalls{rkcyimpl.Trusted(c.tx)} }
 
 // Create calls the step WalletCreate.
