@@ -173,7 +173,8 @@ func (s step) typed() txn.TypedStep[*instance] {
 	if s.Entry != "" {
 		payload.Paths = []string{s.Entry}
 	}
-	return rkcyimpl.NewStep(s.Concern, s.Key, s.Command, access, proto.Message(payload), newInstance)
+	// The Concerns have no visibility rule, and the purchases are an end user's.
+	return rkcyimpl.NewStep(s.Concern, s.Key, s.Command, access, proto.Message(payload), newInstance).Trusted()
 }
 
 // service is the application's edge service. Its requests and responses are JSON.
