@@ -122,9 +122,16 @@ func TestCheckout(t *testing.T) {
 func TestCheckoutAppliesOnceUnderFaults(t *testing.T) {
 	p, shop, partners := open(t)
 	partners.SetFaults(partner.Faults{Fail: 0.2, Hang: 0.1, Twice: 0.3})
+	// The pauses between retries grow, so while the faults last, a run of bad luck can outlast any timeout.
+	recovery := time.AfterFunc(20*time.Second, func() { partners.SetFaults(partner.Faults{}) })
+	defer recovery.Stop()
 	var wg sync.WaitGroup
 	for range stock + 5 {
-		wg.Go(func() { _, _, _ = buy(t, shop, 1, "visa") })
+		wg.Go(func() {
+			if _, _, err := buy(t, shop, 1, "visa"); err != nil && status.Code(err) != codes.FailedPrecondition {
+				t.Errorf("a checkout has neither succeeded nor been refused: %v", err)
+			}
+		})
 	}
 	p.Processors[0].Kill()
 	wg.Wait()
