@@ -103,7 +103,7 @@ func TestWriteRule(t *testing.T) {
 		"release from the tenant":     {officev1.NoteUpdate(&officev1.Note{Id: "ann"}, "owner", "tenant").Step, denied},
 		"claim a free instance":       {giveTo("ann", "free").Step, allowed},
 		"claim for another":           {giveTo("bob", "free").Step, denied},
-		"no rule":                     {officev1.LedgerDelete("ledger").Step, missing},
+		"no rule":                     {officev1.LedgerDelete("ledger").Step, denied},
 		"cancel a timer":              {txn.CancelCall(officev1.NoteConcern, "bob", "later").Step, missing},
 		"set a timer":                 {inAnHour("bob", rewriteNote("ann")), missing},
 		"schedule on her own":         {inAnHour("ann", rewriteNote("ann")), allowed},
@@ -227,7 +227,7 @@ func TestMembershipsWithoutARuleAreProtected(t *testing.T) {
 	wantCode(t, runAs(t, r, teamUser("mallory"), studiov1.StafferCreate(staffer("mallory", studiov1.Role_TEACHER)).Step),
 		errcode.PermissionDenied)
 	wantCode(t, runAs(t, r, teamUser("carl"), studiov1.StafferUpdate(staffer("carl", studiov1.Role_TEACHER), "role").Step),
-		errcode.NotFound)
+		errcode.PermissionDenied)
 }
 
 func TestTrustIsNotInherited(t *testing.T) {
@@ -282,7 +282,7 @@ func TestWriteRuleFollowsMemberships(t *testing.T) {
 			[4]errcode.Code{errcode.AlreadyExists, errcode.AlreadyExists, denied, denied},
 		},
 		"promote the viewer": {
-			teamv1.MemberUpdate(member("acme", "bob", teamv1.Role_ADMIN), "role").Step, [4]errcode.Code{denied, denied, denied, missing},
+			teamv1.MemberUpdate(member("acme", "bob", teamv1.Role_ADMIN), "role").Step, [4]errcode.Code{denied, denied, denied, denied},
 		},
 		"move to another tenant": {
 			teamv1.InvoiceUpdate(&teamv1.Invoice{Id: "acme", Org: "evil"}, "org").Step, [4]errcode.Code{denied, missing, missing, missing},

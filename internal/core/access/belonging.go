@@ -3,11 +3,11 @@ package access
 import (
 	"slices"
 
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
-
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // These methods say to whom an instance belongs, and what functions may do whoever calls them. See docs/design/rights.md.
@@ -65,8 +65,8 @@ func (r *Rule) ShowsEveryInstance(anonymous bool) bool {
 
 // ShowsInputs reports whether the inputs of an index are known, and whoever sees an instance sees them too.
 func (r *Rule) ShowsInputs(inputs []struct{ Field, Value string }) bool {
-	isPrivate := func(in struct{ Field, Value string }) bool { return r.IsPrivate(in.Field, false) }
-	return inputs != nil && !slices.ContainsFunc(inputs, isPrivate)
+	_, private := r.commonTo(inputs)
+	return inputs != nil && !private
 }
 
 // OwnershipSuffices reports whether a signed-in end user with the given name owns an instance, which may be nil, under a rule

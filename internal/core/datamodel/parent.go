@@ -3,11 +3,9 @@ package datamodel
 import (
 	"slices"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -34,18 +32,4 @@ func (s *Concern) mustSeeParent(call *modelapi.Call, parent string) bool {
 	}
 	// Each write of an instance replaces the constraints of the earlier ones, so it must keep their check.
 	return needsCheck(call.Step) || slices.ContainsFunc(call.Visit.GetSteps(), needsCheck)
-}
-
-// errHidden returns the error of a step whose instance is missing, or hidden from its caller.
-func (s *Concern) errHidden(step *rkcyv1.Step) error {
-	if step.GetOwner() == "" {
-		return s.missing(step.GetKey())
-	}
-	return s.seemsMissing(step.GetKey(), staffnote.ForDevelopers(
-		"an end user can refer only to a parent that it sees; if that is not required, add Trusted() to each call that writes the child"))
-}
-
-// seemsMissing returns the error of a missing instance, with a note from package staffnote.
-func (s *Concern) seemsMissing(key, note string) *txn.Error {
-	return txn.Errorf(errcode.NotFound, "%s%s", txn.AsError(s.missing(key)).Message, note)
 }

@@ -6,14 +6,13 @@ import (
 	"strings"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
-
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 )
 
 // This file has the stages that come before a request is decoded.

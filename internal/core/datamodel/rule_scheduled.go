@@ -31,10 +31,7 @@ func (s *Concern) checkTimers(call *modelapi.Call) verdict {
 		return verdict{refusal: err}
 	}
 	if instance = cmp.Or(instance, s.rule.ImpliedBy(step.GetKey(), v.GetTxn().GetCallerName())); instance != nil {
-		return s.checkCurrent(v, step, instance, false)
-	}
-	if v.GetTxn().GetRestricted() && !s.rule.HasWriters() {
-		return verdict{refusal: s.seemsMissing(step.GetKey(), s.remedy(step))}
+		return s.checkCurrent(v, step, instance, nil)
 	}
 	return verdict{refusal: s.checkOrphanedTimer(call)}
 }
@@ -62,7 +59,7 @@ func (s *Concern) checkOrphanedTimer(call *modelapi.Call) *txn.Error {
 		return err
 	}
 	return txn.Errorf(errcode.PermissionDenied, "another caller has set this timer of %s %q%s",
-		step.GetConcern(), step.GetKey(), s.remedy(step))
+		step.GetConcern(), step.GetKey(), writeRemedy(s.rule, step))
 }
 
 // commandOf returns the command that a scheduled call makes, or nil if it calls one of the application's functions.
@@ -92,9 +89,8 @@ func (s *Concern) checkScheduled(call *modelapi.Call) (added *rkcyv1.Step, _ ver
 	switch {
 	case command == nil, s.Rules.Has(command.GetConcern()) && !guardsConcern(call.Visit, s.Rules.Concern(command.GetConcern())):
 		return nil, verdict{}
-	case call.Visit.GetTxn().GetRestricted() && s.Rules.Has(command.GetConcern()) && !s.Rules.Concern(command.GetConcern()).HasWriters():
-		return nil, verdict{refusal: txn.Errorf(errcode.PermissionDenied, "the caller may not change any %s%s",
-			command.GetConcern(), s.remedy(command))}
+	case s.Rules.Has(command.GetConcern()) && isClosed(call.Visit, s.Rules.Concern(command.GetConcern())):
+		return nil, refuseAll(s.Rules.Concern(command.GetConcern()), command)
 	case command.GetCommand() == txn.CommandCreate, command.GetCommand() == txn.CommandEnsure: // they change no existing instance
 		return nil, verdict{}
 	}
@@ -112,7 +108,7 @@ func (s *Concern) checkScheduled(call *modelapi.Call) (added *rkcyv1.Step, _ ver
 func (s *Concern) authorize(call *modelapi.Call, step *rkcyv1.Step, stored *rkcyv1.Instance) verdict {
 	v := call.Visit
 	instance, err := s.view(call, stored, step.GetKey())
-	if err != nil {
+	if err != nil || !guardsConcern(v, s.rule) {
 		return verdict{refusal: err}
 	}
 	c := s.byName[string(step.GetPayload())]
@@ -121,7 +117,7 @@ func (s *Concern) authorize(call *modelapi.Call, step *rkcyv1.Step, stored *rkcy
 	if instance == nil && isExternal {
 		instance = s.rule.ImpliedBy(step.GetKey(), v.GetTxn().GetCallerName())
 	}
-	return s.checkCurrent(v, step, instance, !isExternal && string(step.GetPayload()) != txn.CommandDelete)
+	return s.checkCurrent(v, step, instance, c)
 }
 
 // guardScheduled decides whose rights t has, which the call schedules.
