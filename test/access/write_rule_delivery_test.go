@@ -1,6 +1,7 @@
 package access
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -15,11 +16,12 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	officev1 "github.com/rocketcycle/rocketcycle/test/internal/apps/office/proto/office/v1"
 	teamv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/team/proto/team/v1"
+	trapsv1 "github.com/rocketcycle/rocketcycle/test/internal/apps/traps/proto/traps/v1"
 )
 
 // withNotify starts a runner in which the named Concern has a best-effort command. Its first attempt fails, and its second
 // succeeds. The result points to the number of attempts.
-func withNotify(t *testing.T, concerns []rkcyimpl.Concern, name string) (*concerntest.Runner, *int) {
+func withNotify(t *testing.T, concerns []rkcyimpl.Concern, name string, functions ...txn.Function) (*concerntest.Runner, *int) {
 	t.Helper()
 	attempts := new(int)
 	empty := func() proto.Message { return &teamv1.Ref{} }
@@ -35,7 +37,7 @@ func withNotify(t *testing.T, concerns []rkcyimpl.Concern, name string) (*concer
 		Name: "Notify", NewPayload: empty, NewResult: empty,
 		External: &rkcyimpl.External{BestEffort: true, Backoff: time.Hour, Call: call},
 	})
-	return concerntest.NewRunner(t, concerntest.Config{Concerns: concerns}), attempts
+	return concerntest.NewRunner(t, concerntest.Config{Concerns: concerns, Functions: functions}), attempts
 }
 
 func notifyStep(name, key string) txn.TypedStep[*teamv1.Ref] {
@@ -53,6 +55,8 @@ func TestBestEffortCallDoesNotReachAnotherOwner(t *testing.T) {
 	}{
 		"it stays hers":               {step: inAnHour("kept", notify("kept")), want: 2},
 		"it is trusted":               {step: inAnHour("kept", notify("ann").Trusted()), want: 2},
+		"it is trusted, nearby":       {step: inAnHour("ann", notify("ann").Trusted()), want: 2},
+		"it was hers, from afar":      {step: inAnHour("kept", notify("ann"))},
 		"the timer is another's":      {step: trusted(inAnHour("ann", notify("kept"))), want: 2},
 		"it was hers":                 {step: inAnHour("ann", notify("ann"))},
 		"it did not exist":            {step: inAnHour("future", notify("future"))},
@@ -82,6 +86,7 @@ func TestBestEffortCallFollowsMemberships(t *testing.T) {
 	}{
 		"a member":                     {"eddie", teamv1.DocConcern, "acme/plan", "acme/plan", allowed, 2},
 		"a member, from afar":          {"eddie", teamv1.InvoiceConcern, "nobody's", "acme/plan", allowed, 2},
+		"a member, for a future key":   {"eddie", teamv1.InvoiceConcern, "nobody's", "acme/future", allowed, 2},
 		"a stranger, for a future key": {"mallory", teamv1.InvoiceConcern, "nobody's", "acme/future", errcode.NotFound, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -94,6 +99,100 @@ func TestBestEffortCallFollowsMemberships(t *testing.T) {
 			r.Advance(4 * time.Hour)
 			if *attempts != c.attempts {
 				t.Errorf("got %d attempts, want %d", *attempts, c.attempts)
+			}
+		})
+	}
+}
+
+func TestBestEffortCallEndsWithItsInstance(t *testing.T) {
+	invoice := func(org string) *teamv1.Invoice { return &teamv1.Invoice{Id: "hook", Org: org} }
+	events := map[string]struct {
+		happen func(*testing.T, *concerntest.Runner)
+		ends   bool
+	}{
+		"a change": {happen: func(t *testing.T, r *concerntest.Runner) {
+			concerntest.Start(t, r, teamv1.InvoiceUpdate(invoice("acme"), "org")).Ok()
+		}},
+		"a deletion that is undone": {happen: func(t *testing.T, r *concerntest.Runner) {
+			concerntest.Start(t, r, invoke(dropHook)).Rejected(errcode.FailedPrecondition)
+		}},
+		"another tenant": {ends: true, happen: func(t *testing.T, r *concerntest.Runner) {
+			concerntest.Start(t, r, teamv1.InvoiceUpdate(invoice("evil"), "org")).Ok()
+		}},
+		"a successor": {ends: true, happen: func(t *testing.T, r *concerntest.Runner) {
+			concerntest.Start(t, r, teamv1.InvoiceDelete("hook")).Ok()
+			concerntest.Start(t, r, teamv1.InvoiceCreate(invoice("acme"))).Ok()
+		}},
+		"a successor in one transaction": {ends: true, happen: func(t *testing.T, r *concerntest.Runner) {
+			concerntest.Start(t, r, invoke(replaceHook)).Ok()
+		}},
+	}
+	callers := map[string]txn.Caller{"staff": {}, "admin": teamUser("alice")}
+	for name, event := range events {
+		for who, caller := range callers {
+			for _, timerKey := range []string{"hook", "acme"} {
+				for attempts, after := range []time.Duration{0, 61 * time.Minute} {
+					t.Run(fmt.Sprint(name, "/", who, "/", timerKey, "/", after), func(t *testing.T) {
+						r, got := withNotify(t, teamApplication().Concerns, teamv1.InvoiceConcern, dropHook, replaceHook)
+						r.Put(append(teamData(), invoice("acme"))...)
+						later := notifyStep(teamv1.InvoiceConcern, "hook").At(r.Now().Add(time.Hour))
+						concerntest.StartAs(t, r, caller, txn.ScheduleCall(teamv1.InvoiceConcern, timerKey, "", later)).Ok()
+						r.Advance(after)
+						event.happen(t, r)
+						r.Advance(4 * time.Hour)
+						want := 2
+						if event.ends {
+							want = attempts
+						}
+						if failed := r.FailedCalls(); *got != want || len(failed) > 0 {
+							t.Errorf("got %d attempts, want %d; failed calls: %v", *got, want, failed)
+						}
+					})
+				}
+			}
+		}
+	}
+}
+
+var replaceHook = script("replaceHook", func(tx txn.Tx) error {
+	invoices := teamv1.Invoices(tx)
+	invoices.Delete("hook")
+	invoices.Create(&teamv1.Invoice{Id: "hook", Org: "acme"})
+	invoices.Update(&teamv1.Invoice{Id: "hook", Org: "acme"}, "org")
+	return nil
+})
+
+var dropHook = txn.NewSaga("dropHook", func(saga txn.Saga, _ *teamv1.Ref) (*teamv1.Ref, error) {
+	if _, err := teamv1.Invoices(saga).Delete("hook").Get(); err != nil {
+		return nil, err
+	}
+	return nil, txn.Errorf(errcode.FailedPrecondition, "keep it")
+})
+
+func TestBestEffortCallIsCheckedOnce(t *testing.T) {
+	chair := func(key string) txn.TypedStep[*teamv1.Ref] { return notifyStep(trapsv1.ChairConcern, key) }
+	for name, run := range map[string]func(txn.Tx){
+		"she gives the instance back": func(tx txn.Tx) {
+			txn.Call(tx, txn.ScheduleCall(trapsv1.ChairConcern, "ann", "", chair("ann")))
+			txn.Call(tx, seat("", "ann"))
+		},
+		"she creates the instance afterwards": func(tx txn.Tx) {
+			txn.Call(tx, txn.ScheduleCall(trapsv1.ChairConcern, "ann", "", chair("new")))
+			trapsv1.Chairs(tx).Create(&trapsv1.Chair{Id: "new", Holder: "ann"})
+		},
+		"she replaces the call": func(tx txn.Tx) {
+			txn.Call(tx, txn.ScheduleCall(trapsv1.ChairConcern, "ann", "hook", chair("second")))
+			txn.Call(tx, txn.ScheduleCall(trapsv1.ChairConcern, "ann", "hook", chair("ann")))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := script("notify", func(tx txn.Tx) error { run(tx); return nil })
+			r, attempts := withNotify(t, trapsApplication(&traps{}).Concerns, trapsv1.ChairConcern, f)
+			r.Put(&trapsv1.Chair{Id: "ann", Holder: "ann"}, &trapsv1.Chair{Id: "second", Holder: "ann"})
+			concerntest.StartAs(t, r, teamUser("ann"), invoke(f)).Ok()
+			r.Advance(4 * time.Hour)
+			if *attempts != 2 {
+				t.Errorf("got %d attempts, want 2", *attempts)
 			}
 		})
 	}

@@ -90,3 +90,11 @@ func (r *Rule) ImpliedBy(key, user string) proto.Message {
 	}
 	return instance
 }
+
+// IsOwnedBy reports whether an owner field of an instance has the given name.
+func (r *Rule) IsOwnedBy(name string, instance proto.Message) bool { return r.isOwner(name, instance) }
+
+// IsOwnedByOthers reports whether an instance has owners, and none of them has the given name.
+func (r *Rule) IsOwnedByOthers(name string, instance proto.Message) bool {
+	return r.hasOwner(instance) && !r.isOwner(name, instance)
+}

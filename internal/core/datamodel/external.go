@@ -61,7 +61,8 @@ func (c *Command) Prepare(v *rkcyv1.Visit, instance *rkcyv1.Instance) *ExternalC
 		call.Refusal = s.checkExternal(v, step, instance)
 		call.Unmet = cmp.Or(call.Unmet, call.Refusal)
 	}
-	if call.Refusal == nil && instance.GetVersion() == 0 {
+	isGone := instance.GetVersion() == 0 || v.GetTxn().GetDestination() != nil && !s.isDestination(v.GetTxn(), instance, step.GetKey())
+	if call.Refusal == nil && isGone {
 		call.Refusal = txn.AsError(s.missing(step.GetKey()))
 	}
 	return call

@@ -304,7 +304,7 @@ func (s *Concern) refuseWrite(caller txn.Caller, step *rkcyv1.Step, instance pro
 // checkExternal applies the write rule to an external call, which acts on the owner's behalf at another service. The call
 // lasts too long to lock a membership, so it uses the role that its saga has read last.
 func (s *Concern) checkExternal(v *rkcyv1.Visit, step *rkcyv1.Step, stored *rkcyv1.Instance) *txn.Error {
-	if !s.guards(v, step) {
+	if !s.guards(v, step) || v.GetTxn().GetDestination() != nil { // the latter was checked when it was scheduled
 		return nil
 	}
 	instance, err := s.decode(stored, step.GetKey())
@@ -314,7 +314,7 @@ func (s *Concern) checkExternal(v *rkcyv1.Visit, step *rkcyv1.Step, stored *rkcy
 	caller, needs := s.writerAt(v, step, instance)
 	if needs != nil {
 		caller.Role = txnstate.LastRole(v, needs.GetKey())
-		if caller.Role == "" && isDelivery(v) { // an added step has checked the role, too late for the call to keep it
+		if caller.Role == "" && wasCheckedFromAfar(v) {
 			return nil
 		}
 	}

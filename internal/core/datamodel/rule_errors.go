@@ -70,7 +70,8 @@ func callName(step *rkcyv1.Step) string {
 	case txnctx.CommandEdit:
 		call = "Edit"
 	case txnstate.CommandAuthorize:
-		call = "the scheduled step " + string(step.GetPayload())
+		command, _ := authorized(step)
+		call = "the scheduled step " + string(command)
 	}
 	if step.GetExternal() {
 		call += needsEarlierRole

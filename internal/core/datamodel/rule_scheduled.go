@@ -1,6 +1,7 @@
 package datamodel
 
 import (
+	"bytes"
 	"cmp"
 	"slices"
 
@@ -75,49 +76,106 @@ func isDelivery(v *rkcyv1.Visit) bool {
 	return v.GetTxn().GetCall().GetFunction() == txnstate.DeliveryFunction
 }
 
+// guardsScheduled reports whether the rule applies to the command that a call of txn.CommandSchedule schedules. command may
+// be nil. A retry has had its check.
+func (s *Concern) guardsScheduled(call *modelapi.Call, command *rkcyv1.Step) bool {
+	v := call.Visit
+	return command != nil && isGuarded(v) && !call.Step.GetTrustsScheduled() && !isDelivery(v) &&
+		(!s.Rules.Has(command.GetConcern()) || guardsConcern(v, s.Rules.Concern(command.GetConcern())))
+}
+
+// changesExisting reports whether a command can change an instance that exists.
+func changesExisting(command *rkcyv1.Step) bool {
+	return command.GetCommand() != txn.CommandCreate && command.GetCommand() != txn.CommandEnsure
+}
+
 // checkScheduled applies the write rule to the command that a call of txn.CommandSchedule schedules, so that its caller
-// learns of a refusal. If the command is on another instance, it returns the step that checks it there.
-func (s *Concern) checkScheduled(call *modelapi.Call) (added *rkcyv1.Step, _ verdict) {
-	if !isGuarded(call.Visit) || call.Step.GetTrustsScheduled() || isDelivery(call.Visit) {
-		return nil, verdict{}
+// learns of a refusal. If the command is on another instance, the step from visitTarget checks it there.
+func (s *Concern) checkScheduled(call *modelapi.Call) verdict {
+	if !isGuarded(call.Visit) {
+		return verdict{}
 	}
 	in, err := decodeSchedule(call)
 	if err != nil || txnstate.CheckListed(in.GetCall()) != nil { // the command fails by itself
-		return nil, verdict{}
+		return verdict{}
 	}
-	command := commandOf(in.GetCall())
-	switch {
-	case command == nil, s.Rules.Has(command.GetConcern()) && !guardsConcern(call.Visit, s.Rules.Concern(command.GetConcern())):
-		return nil, verdict{}
+	switch command := commandOf(in.GetCall()); {
+	case !s.guardsScheduled(call, command):
+		return verdict{}
 	case s.Rules.Has(command.GetConcern()) && isClosed(call.Visit, s.Rules.Concern(command.GetConcern())):
-		return nil, refuseAll(s.Rules.Concern(command.GetConcern()), command)
-	case command.GetCommand() == txn.CommandCreate, command.GetCommand() == txn.CommandEnsure: // they change no existing instance
-		return nil, verdict{}
+		return refuseAll(s.Rules.Concern(command.GetConcern()), command)
+	case changesExisting(command) && txnstate.SameInstance(command, call.Step):
+		return s.checkTarget(call, authorizing(call, command), call.Instance.Current)
 	}
+	return verdict{}
+}
+
+// authorizing returns the step of txnstate.CommandAuthorize for a command.
+func authorizing(call *modelapi.Call, command *rkcyv1.Step) *rkcyv1.Step {
 	check := call.Scratch.Step()
 	check.Concern, check.Key, check.Command = command.GetConcern(), command.GetKey(), txnstate.CommandAuthorize
 	check.Access, check.Payload = rkcyv1.Access_ACCESS_READ, call.Scratch.Heap().Bytes([]byte(command.GetCommand()))
-	if txnstate.SameInstance(command, call.Step) {
-		return nil, s.authorize(call, check, call.Instance.Current)
-	}
-	check.Owner = txnstate.OwnerOf(s.Definition.Name, call.Step.GetKey())
-	return check, verdict{}
+	return check
 }
 
-// authorize runs a step of txnstate.CommandAuthorize against a state of the call's instance.
-func (s *Concern) authorize(call *modelapi.Call, step *rkcyv1.Step, stored *rkcyv1.Instance) verdict {
-	v := call.Visit
+// visitTarget gives t, which the call schedules, its destination. If the command of t is on another instance, visitTarget adds
+// the step that checks the command there, and finds the destination.
+func (s *Concern) visitTarget(call *modelapi.Call, in *rkcyv1.SchedulePayload, t *rkcyv1.Transaction, out *modelapi.Effect) (err *txn.Error) {
+	command, binds := commandOf(in.GetCall()), needsDestination(call.Visit, in)
+	if command == nil {
+		return nil
+	}
+	if txnstate.SameInstance(command, call.Step) {
+		if binds {
+			t.Destination, err = s.destinationOf(call, call.Instance.Current, s.guardsScheduled(call, command))
+		}
+		return err
+	}
+	checks := s.guardsScheduled(call, command) && changesExisting(command)
+	if !checks && !binds {
+		return nil
+	}
+	check, name := authorizing(call, command), t.GetScheduled()
+	check.Owner, check.Trusted = txnstate.OwnerOf(s.Definition.Name, call.Step.GetKey()), !checks
+	if binds {
+		binding := &rkcyv1.Binding{Concern: name.GetConcern(), Key: name.GetKey(), Name: name.GetName(), TxnId: t.GetId()}
+		check.Payload = codec.AppendTrusted([]byte(command.GetCommand()+"/"), binding)
+	}
+	out.Steps = append(out.Steps, check)
+	return nil
+}
+
+// authorize implements txnstate.CommandAuthorize. When an added step runs depends on where the instances are, so it ignores the
+// transaction's own changes.
+func (s *Concern) authorize(call *modelapi.Call, out *modelapi.Effect) (abort *txn.Error) {
+	if !call.Step.GetTrusted() && guardsConcern(call.Visit, s.rule) {
+		if d := s.checkTarget(call, call.Step, call.Instance.Committed); d.stops() {
+			return d.apply(call, out)
+		}
+	}
+	if _, binding := authorized(call.Step); binding != nil {
+		return s.reportDestination(call, binding, out)
+	}
+	return nil
+}
+
+// authorized splits the payload of a step of txnstate.CommandAuthorize.
+func authorized(step *rkcyv1.Step) (command, binding []byte) {
+	command, binding, _ = bytes.Cut(step.GetPayload(), []byte("/"))
+	return command, binding
+}
+
+// checkTarget applies the rule for a step of txnstate.CommandAuthorize to a state of the call's instance.
+func (s *Concern) checkTarget(call *modelapi.Call, step *rkcyv1.Step, stored *rkcyv1.Instance) verdict {
 	instance, err := s.view(call, stored, step.GetKey())
-	if err != nil || !guardsConcern(v, s.rule) {
+	if err != nil {
 		return verdict{refusal: err}
 	}
-	c := s.byName[string(step.GetPayload())]
-	isExternal := c != nil && c.External != nil
-	// An external call cannot read the caller's role when it runs, so this is the last chance to check the key's tenant.
-	if instance == nil && isExternal {
-		instance = s.rule.ImpliedBy(step.GetKey(), v.GetTxn().GetCallerName())
+	if instance == nil {
+		instance = s.rule.ImpliedBy(step.GetKey(), call.Visit.GetTxn().GetCallerName())
 	}
-	return s.checkCurrent(v, step, instance, c)
+	command, _ := authorized(step)
+	return s.checkCurrent(call.Visit, step, instance, s.byName[string(command)])
 }
 
 // guardScheduled decides whose rights t has, which the call schedules.

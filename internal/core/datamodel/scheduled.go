@@ -21,7 +21,7 @@ import (
 // These commands change the scheduled calls of an instance under its exclusive lock, and leave the instance as it is.
 
 // schedule implements txn.CommandSchedule.
-func schedule(call *modelapi.Call, out *modelapi.Effect) error {
+func (s *Concern) schedule(call *modelapi.Call, out *modelapi.Effect) error {
 	in, err := decodeSchedule(call)
 	if err != nil {
 		return err
@@ -30,6 +30,9 @@ func schedule(call *modelapi.Call, out *modelapi.Effect) error {
 		return txn.Errorf(errcode.InvalidArgument, "the scheduled call is invalid: %w", err)
 	}
 	t := newScheduled(call, in)
+	if err := s.visitTarget(call, in, t, out); err != nil {
+		return err
+	}
 	raw, _, err := call.Scratch.Encode(t)
 	if err != nil {
 		return err
@@ -62,13 +65,16 @@ func newScheduled(call *modelapi.Call, in *rkcyv1.SchedulePayload) *rkcyv1.Trans
 		},
 	}
 	// The retry of a best-effort call has a name, but not one that the application has given.
-	isNamed := in.GetName() != "" && parent.GetCall().GetFunction() != txnstate.DeliveryFunction
+	isNamed := in.GetName() != "" && !isDelivery(v)
 	t.Scheduled.EndsWithInstance = isNamed && !in.GetOutlives()
 	if parent.GetEndUser() { // an anonymous user's address is not a part of its txn.Caller
 		t.Caller = parent.GetCaller()
 	}
 	txnstate.SetCaller(t, txnstate.CallerOf(parent))
 	t.KeptRoles = txnstate.KeptRoles(v)
+	if isDelivery(v) { // its retry is the same call
+		t.KeptRoles, t.Destination = parent.GetKeptRoles(), parent.GetDestination()
+	}
 	guardScheduled(call, t)
 	if masks := parent.GetHeaders()[txnctx.HeaderMasks]; masks != "" { // the call may have been copied from the request
 		t.Headers = map[string]string{txnctx.HeaderMasks: masks}

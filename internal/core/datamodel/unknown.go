@@ -37,7 +37,8 @@ func Placeholder(name string, isIndex bool) *Concern {
 	s.instances = codec.TypeOf(s.Definition.New)
 	// A call that an instance has scheduled may use only Concerns that the program does define.
 	s.byName = map[string]*Command{
-		txn.CommandSchedule:   {Name: txn.CommandSchedule, concern: s, raw: schedule},
+		txn.CommandSchedule:   {Name: txn.CommandSchedule, concern: s, raw: s.schedule},
+		txnstate.CommandBind:  {Name: txnstate.CommandBind, concern: s, raw: bind},
 		txn.CommandCancel:     {Name: txn.CommandCancel, concern: s, raw: cancel},
 		txnstate.CommandClaim: {Name: txnstate.CommandClaim, concern: s, raw: claim},
 	}

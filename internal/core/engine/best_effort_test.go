@@ -110,6 +110,61 @@ func TestScheduledBestEffortCallEndsWithoutOperator(t *testing.T) {
 	x.wantPending(0)
 }
 
+// The gap between the versions is all that tells the two instances apart, so it must survive the loss of memory and of the log.
+func TestBestEffortCallDoesNotReachSuccessor(t *testing.T) {
+	for name, event := range map[string]func(*table){
+		"nothing":  func(*table) {},
+		"recovery": (*table).loseLog,
+		"takeover": func(x *table) { x.takeOver("alpha") },
+	} {
+		for _, timer := range []string{"alpha", "beta"} {
+			t.Run(name+"/"+timer, func(t *testing.T) {
+				x := newTable(t)
+				d := x.deadDestination()
+				x.submitStep(txn.ScheduleCall(timer, "k0", "", notifyStep("alpha", "k0", &list{})))
+				x.advance(time.Minute)
+				x.rest()
+				for _, line := range []string{"alpha/k0 delete", "alpha/k0 create"} {
+					s := x.send(0, line)
+					x.rest()
+					wantCode(t, s, 0)
+					x.flush()
+					event(x)
+				}
+				before := len(d.calls)
+				x.restAll()
+				if before == 0 || len(d.calls) > before {
+					t.Errorf("the instance has had %d calls, and its successor %d", before, len(d.calls)-before)
+				}
+				x.wantDispositions("alpha")
+				x.wantPending(0)
+			})
+		}
+	}
+}
+
+func TestInstancesScheduleBestEffortCallsForEachOther(t *testing.T) {
+	x := newTable(t)
+	d := x.deadDestination()
+	x.redefine("beta", func(def *rkcyimpl.Concern) {
+		def.Commands = append(def.Commands, notifyCommand(0, func(call concern.Call, _ *list) error {
+			d.calls = append(d.calls, call)
+			return nil
+		}))
+	})
+	s := x.submitFunc(request{}, func(tx txn.Tx) (proto.Message, error) {
+		txn.Call(tx, txn.ScheduleCall("alpha", "k1", "", notifyStep("beta", "k1", &list{})))
+		txn.Call(tx, txn.ScheduleCall("beta", "k1", "", notifyStep("alpha", "k1", &list{})))
+		return &list{}, nil
+	})
+	x.restAll()
+	wantCode(t, s, 0)
+	if len(d.calls) != 2 {
+		t.Errorf("got %d calls, want 2", len(d.calls))
+	}
+	x.wantFree()
+}
+
 // Retries wait in the database. An outage that outlasts their whole period does not end them.
 func TestScheduledBestEffortCallsTakeNoMemoryBetweenAttempts(t *testing.T) {
 	const calls = 50

@@ -21,13 +21,16 @@ const (
 const CommandReindex = "rkcy.reindex"
 
 // CommandAuthorize is the added step that applies the write rule to a command that is being scheduled. Its payload is the
-// name of that command.
+// name of that command. For a best-effort command, a slash and an rkcyv1.Binding follow, and the step adds CommandBind.
 const CommandAuthorize = "rkcy.authorize"
+
+// CommandBind is the added step that completes a scheduled call with an rkcyv1.Binding, which is its payload.
+const CommandBind = "rkcy.bind"
 
 // IsDeferred reports whether s is an added step that runs only once the function has returned.
 func IsDeferred(s *rkcyv1.Step) bool {
 	switch s.GetCommand() {
-	case CommandInsert, CommandRemove, CommandAuthorize, txnctx.CommandRole:
+	case CommandInsert, CommandRemove, CommandAuthorize, CommandBind, txnctx.CommandRole:
 		return false
 	}
 	return s.GetOwner() != ""

@@ -1032,6 +1032,8 @@ type Transaction struct {
 	// A timer or a schedule runs a function of the system, or such a run has scheduled the transaction. No visibility rule
 	// applies, and the application sees no caller. The caller in the fields above only pays for it.
 	System bool `protobuf:"varint,61,opt,name=system,proto3" json:"system,omitempty"`
+	// In a Delivery, the instance for which it was scheduled. It is unset if there was none, or the call outlives it.
+	Destination *Destination `protobuf:"bytes,63,opt,name=destination,proto3" json:"destination,omitempty"`
 	// 16 random bytes that seed the keys and random numbers of a function; empty if "call" is a command. Whoever knows
 	// them can predict those values, so no API returns them, and Response.txn omits them.
 	Secret        []byte `protobuf:"bytes,100,opt,name=secret,proto3" json:"secret,omitempty"`
@@ -1263,6 +1265,13 @@ func (x *Transaction) GetSystem() bool {
 		return x.System
 	}
 	return false
+}
+
+func (x *Transaction) GetDestination() *Destination {
+	if x != nil {
+		return x.Destination
+	}
+	return nil
 }
 
 func (x *Transaction) GetSecret() []byte {
@@ -4430,6 +4439,147 @@ func (x *Delivery) GetRetry() *CallState {
 	return nil
 }
 
+// Destination tells the instance of a best-effort call from a later one with its key, and from itself in other hands.
+type Destination struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Version uint64                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	// The start of the SHA-256 hash of the instance's tenant; empty if it has none.
+	Tenant []byte `protobuf:"bytes,2,opt,name=tenant,proto3" json:"tenant,omitempty"`
+	// The rule has checked the call, and its caller owned the instance.
+	Owned         bool `protobuf:"varint,3,opt,name=owned,proto3" json:"owned,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Destination) Reset() {
+	*x = Destination{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Destination) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Destination) ProtoMessage() {}
+
+func (x *Destination) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Destination.ProtoReflect.Descriptor instead.
+func (*Destination) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *Destination) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *Destination) GetTenant() []byte {
+	if x != nil {
+		return x.Tenant
+	}
+	return nil
+}
+
+func (x *Destination) GetOwned() bool {
+	if x != nil {
+		return x.Owned
+	}
+	return false
+}
+
+// Binding is the payload of the added step that gives a scheduled call on another instance its Destination.
+type Binding struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The instance that names the call, the name, and the call's id.
+	Concern       string       `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
+	Key           string       `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	Name          string       `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	TxnId         []byte       `protobuf:"bytes,4,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
+	Destination   *Destination `protobuf:"bytes,5,opt,name=destination,proto3" json:"destination,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Binding) Reset() {
+	*x = Binding{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Binding) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Binding) ProtoMessage() {}
+
+func (x *Binding) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Binding.ProtoReflect.Descriptor instead.
+func (*Binding) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *Binding) GetConcern() string {
+	if x != nil {
+		return x.Concern
+	}
+	return ""
+}
+
+func (x *Binding) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *Binding) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Binding) GetTxnId() []byte {
+	if x != nil {
+		return x.TxnId
+	}
+	return nil
+}
+
+func (x *Binding) GetDestination() *Destination {
+	if x != nil {
+		return x.Destination
+	}
+	return nil
+}
+
 // IdempotencyRecord associates an idempotency key with the transaction that first used it. It is a
 // state record while the transaction runs. Once the transaction has ended, it is an entry of an OutcomeBlock,
 // where the key is empty if no retry needs the entry.
@@ -4457,7 +4607,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4469,7 +4619,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4482,7 +4632,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *IdempotencyRecord) GetKey() string {
@@ -4570,7 +4720,7 @@ type OutcomeBlock struct {
 
 func (x *OutcomeBlock) Reset() {
 	*x = OutcomeBlock{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4582,7 +4732,7 @@ func (x *OutcomeBlock) String() string {
 func (*OutcomeBlock) ProtoMessage() {}
 
 func (x *OutcomeBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4595,7 +4745,7 @@ func (x *OutcomeBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutcomeBlock.ProtoReflect.Descriptor instead.
 func (*OutcomeBlock) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *OutcomeBlock) GetDigests() []byte {
@@ -4659,7 +4809,7 @@ type IdempotencyBounds struct {
 
 func (x *IdempotencyBounds) Reset() {
 	*x = IdempotencyBounds{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4671,7 +4821,7 @@ func (x *IdempotencyBounds) String() string {
 func (*IdempotencyBounds) ProtoMessage() {}
 
 func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4684,7 +4834,7 @@ func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyBounds.ProtoReflect.Descriptor instead.
 func (*IdempotencyBounds) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *IdempotencyBounds) GetHorizonMs() int64 {
@@ -4726,7 +4876,7 @@ type WaitingRetry struct {
 
 func (x *WaitingRetry) Reset() {
 	*x = WaitingRetry{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4738,7 +4888,7 @@ func (x *WaitingRetry) String() string {
 func (*WaitingRetry) ProtoMessage() {}
 
 func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4751,7 +4901,7 @@ func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingRetry.ProtoReflect.Descriptor instead.
 func (*WaitingRetry) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *WaitingRetry) GetTxnId() []byte {
@@ -4790,7 +4940,7 @@ type StateRecord struct {
 
 func (x *StateRecord) Reset() {
 	*x = StateRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4802,7 +4952,7 @@ func (x *StateRecord) String() string {
 func (*StateRecord) ProtoMessage() {}
 
 func (x *StateRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4815,7 +4965,7 @@ func (x *StateRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateRecord.ProtoReflect.Descriptor instead.
 func (*StateRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *StateRecord) GetKind() isStateRecord_Kind {
@@ -4995,7 +5145,7 @@ type CallCursor struct {
 
 func (x *CallCursor) Reset() {
 	*x = CallCursor{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5007,7 +5157,7 @@ func (x *CallCursor) String() string {
 func (*CallCursor) ProtoMessage() {}
 
 func (x *CallCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5020,7 +5170,7 @@ func (x *CallCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallCursor.ProtoReflect.Descriptor instead.
 func (*CallCursor) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CallCursor) GetDueMs() int64 {
@@ -5080,7 +5230,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5092,7 +5242,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5105,7 +5255,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Checkpoint) GetEpoch() uint64 {
@@ -5208,7 +5358,7 @@ type PoisonCandidate struct {
 
 func (x *PoisonCandidate) Reset() {
 	*x = PoisonCandidate{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5220,7 +5370,7 @@ func (x *PoisonCandidate) String() string {
 func (*PoisonCandidate) ProtoMessage() {}
 
 func (x *PoisonCandidate) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5233,7 +5383,7 @@ func (x *PoisonCandidate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoisonCandidate.ProtoReflect.Descriptor instead.
 func (*PoisonCandidate) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{53}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *PoisonCandidate) GetTxnId() []byte {
@@ -5280,7 +5430,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5292,7 +5442,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5305,7 +5455,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{54}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Deferred) GetSequence() uint64 {
@@ -5413,7 +5563,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5425,7 +5575,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5438,7 +5588,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{55}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Response) GetTxnId() []byte {
@@ -5655,7 +5805,7 @@ type FlowControl struct {
 
 func (x *FlowControl) Reset() {
 	*x = FlowControl{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5667,7 +5817,7 @@ func (x *FlowControl) String() string {
 func (*FlowControl) ProtoMessage() {}
 
 func (x *FlowControl) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5680,7 +5830,7 @@ func (x *FlowControl) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlowControl.ProtoReflect.Descriptor instead.
 func (*FlowControl) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{56}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *FlowControl) GetSpacingNs() int64 {
@@ -5705,7 +5855,7 @@ type Throttle struct {
 
 func (x *Throttle) Reset() {
 	*x = Throttle{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5717,7 +5867,7 @@ func (x *Throttle) String() string {
 func (*Throttle) ProtoMessage() {}
 
 func (x *Throttle) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5730,7 +5880,7 @@ func (x *Throttle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Throttle.ProtoReflect.Descriptor instead.
 func (*Throttle) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{57}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Throttle) GetCallerName() string {
@@ -5775,7 +5925,7 @@ type CachedInstance struct {
 
 func (x *CachedInstance) Reset() {
 	*x = CachedInstance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5787,7 +5937,7 @@ func (x *CachedInstance) String() string {
 func (*CachedInstance) ProtoMessage() {}
 
 func (x *CachedInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5800,7 +5950,7 @@ func (x *CachedInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CachedInstance.ProtoReflect.Descriptor instead.
 func (*CachedInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{58}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *CachedInstance) GetValue() []byte {
@@ -5858,7 +6008,7 @@ type DeadLetter struct {
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5870,7 +6020,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5883,7 +6033,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{59}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DeadLetter) GetTopic() string {
@@ -6015,7 +6165,7 @@ type Redrive struct {
 
 func (x *Redrive) Reset() {
 	*x = Redrive{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[60]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6027,7 +6177,7 @@ func (x *Redrive) String() string {
 func (*Redrive) ProtoMessage() {}
 
 func (x *Redrive) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[60]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6040,7 +6190,7 @@ func (x *Redrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redrive.ProtoReflect.Descriptor instead.
 func (*Redrive) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{60}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Redrive) GetOffset() int64 {
@@ -6112,7 +6262,7 @@ type UpdatePayload struct {
 
 func (x *UpdatePayload) Reset() {
 	*x = UpdatePayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[61]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6124,7 +6274,7 @@ func (x *UpdatePayload) String() string {
 func (*UpdatePayload) ProtoMessage() {}
 
 func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[61]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6137,7 +6287,7 @@ func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePayload.ProtoReflect.Descriptor instead.
 func (*UpdatePayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{61}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *UpdatePayload) GetValue() []byte {
@@ -6169,7 +6319,7 @@ type RepairPayload struct {
 
 func (x *RepairPayload) Reset() {
 	*x = RepairPayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[62]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6181,7 +6331,7 @@ func (x *RepairPayload) String() string {
 func (*RepairPayload) ProtoMessage() {}
 
 func (x *RepairPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[62]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6194,7 +6344,7 @@ func (x *RepairPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairPayload.ProtoReflect.Descriptor instead.
 func (*RepairPayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{62}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RepairPayload) GetAfter() *Instance {
@@ -6220,7 +6370,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[63]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6232,7 +6382,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[63]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6245,7 +6395,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{63}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{65}
 }
 
 var File_rkcy_v1_txn_proto protoreflect.FileDescriptor
@@ -6300,7 +6450,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12\x12\n" +
 	"\x04busy\x18\x03 \x01(\bR\x04busy\x12\x1d\n" +
 	"\n" +
-	"asks_again\x18\x04 \x01(\bR\tasksAgain\"\x9d\b\n" +
+	"asks_again\x18\x04 \x01(\bR\tasksAgain\"\xd5\b\n" +
 	"\vTransaction\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12$\n" +
 	"\x0esubmit_time_ms\x18\x02 \x01(\x03R\fsubmitTimeMs\x12\x1f\n" +
@@ -6335,7 +6485,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\n" +
 	"restricted\x18> \x01(\bR\n" +
 	"restricted\x12\x16\n" +
-	"\x06system\x18= \x01(\bR\x06system\x12\x16\n" +
+	"\x06system\x18= \x01(\bR\x06system\x126\n" +
+	"\vdestination\x18? \x01(\v2\x14.rkcy.v1.DestinationR\vdestination\x12\x16\n" +
 	"\x06secret\x18d \x01(\fR\x06secret\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -6585,7 +6736,17 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06due_ms\x18\x05 \x01(\x03R\x05dueMs\"W\n" +
 	"\bDelivery\x12!\n" +
 	"\x04call\x18\x01 \x01(\v2\r.rkcy.v1.StepR\x04call\x12(\n" +
-	"\x05retry\x18\x02 \x01(\v2\x12.rkcy.v1.CallStateR\x05retry\"\xa4\x02\n" +
+	"\x05retry\x18\x02 \x01(\v2\x12.rkcy.v1.CallStateR\x05retry\"U\n" +
+	"\vDestination\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x16\n" +
+	"\x06tenant\x18\x02 \x01(\fR\x06tenant\x12\x14\n" +
+	"\x05owned\x18\x03 \x01(\bR\x05owned\"\x98\x01\n" +
+	"\aBinding\x12\x18\n" +
+	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12\x15\n" +
+	"\x06txn_id\x18\x04 \x01(\fR\x05txnId\x126\n" +
+	"\vdestination\x18\x05 \x01(\v2\x14.rkcy.v1.DestinationR\vdestination\"\xa4\x02\n" +
 	"\x11IdempotencyRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12 \n" +
 	"\vfingerprint\x18\x02 \x01(\fR\vfingerprint\x12\x15\n" +
@@ -6795,7 +6956,7 @@ func file_rkcy_v1_txn_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
+var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
 var file_rkcy_v1_txn_proto_goTypes = []any{
 	(Code)(0),                  // 0: rkcy.v1.Code
 	(Mode)(0),                  // 1: rkcy.v1.Mode
@@ -6849,31 +7010,33 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*SuspendedVisit)(nil),     // 49: rkcy.v1.SuspendedVisit
 	(*CallState)(nil),          // 50: rkcy.v1.CallState
 	(*Delivery)(nil),           // 51: rkcy.v1.Delivery
-	(*IdempotencyRecord)(nil),  // 52: rkcy.v1.IdempotencyRecord
-	(*OutcomeBlock)(nil),       // 53: rkcy.v1.OutcomeBlock
-	(*IdempotencyBounds)(nil),  // 54: rkcy.v1.IdempotencyBounds
-	(*WaitingRetry)(nil),       // 55: rkcy.v1.WaitingRetry
-	(*StateRecord)(nil),        // 56: rkcy.v1.StateRecord
-	(*CallCursor)(nil),         // 57: rkcy.v1.CallCursor
-	(*Checkpoint)(nil),         // 58: rkcy.v1.Checkpoint
-	(*PoisonCandidate)(nil),    // 59: rkcy.v1.PoisonCandidate
-	(*Deferred)(nil),           // 60: rkcy.v1.Deferred
-	(*Response)(nil),           // 61: rkcy.v1.Response
-	(*FlowControl)(nil),        // 62: rkcy.v1.FlowControl
-	(*Throttle)(nil),           // 63: rkcy.v1.Throttle
-	(*CachedInstance)(nil),     // 64: rkcy.v1.CachedInstance
-	(*DeadLetter)(nil),         // 65: rkcy.v1.DeadLetter
-	(*Redrive)(nil),            // 66: rkcy.v1.Redrive
-	(*UpdatePayload)(nil),      // 67: rkcy.v1.UpdatePayload
-	(*RepairPayload)(nil),      // 68: rkcy.v1.RepairPayload
-	(*Empty)(nil),              // 69: rkcy.v1.Empty
-	nil,                        // 70: rkcy.v1.Error.DetailsEntry
-	nil,                        // 71: rkcy.v1.Transaction.HeadersEntry
-	nil,                        // 72: rkcy.v1.RoleCheck.SharersEntry
+	(*Destination)(nil),        // 52: rkcy.v1.Destination
+	(*Binding)(nil),            // 53: rkcy.v1.Binding
+	(*IdempotencyRecord)(nil),  // 54: rkcy.v1.IdempotencyRecord
+	(*OutcomeBlock)(nil),       // 55: rkcy.v1.OutcomeBlock
+	(*IdempotencyBounds)(nil),  // 56: rkcy.v1.IdempotencyBounds
+	(*WaitingRetry)(nil),       // 57: rkcy.v1.WaitingRetry
+	(*StateRecord)(nil),        // 58: rkcy.v1.StateRecord
+	(*CallCursor)(nil),         // 59: rkcy.v1.CallCursor
+	(*Checkpoint)(nil),         // 60: rkcy.v1.Checkpoint
+	(*PoisonCandidate)(nil),    // 61: rkcy.v1.PoisonCandidate
+	(*Deferred)(nil),           // 62: rkcy.v1.Deferred
+	(*Response)(nil),           // 63: rkcy.v1.Response
+	(*FlowControl)(nil),        // 64: rkcy.v1.FlowControl
+	(*Throttle)(nil),           // 65: rkcy.v1.Throttle
+	(*CachedInstance)(nil),     // 66: rkcy.v1.CachedInstance
+	(*DeadLetter)(nil),         // 67: rkcy.v1.DeadLetter
+	(*Redrive)(nil),            // 68: rkcy.v1.Redrive
+	(*UpdatePayload)(nil),      // 69: rkcy.v1.UpdatePayload
+	(*RepairPayload)(nil),      // 70: rkcy.v1.RepairPayload
+	(*Empty)(nil),              // 71: rkcy.v1.Empty
+	nil,                        // 72: rkcy.v1.Error.DetailsEntry
+	nil,                        // 73: rkcy.v1.Transaction.HeadersEntry
+	nil,                        // 74: rkcy.v1.RoleCheck.SharersEntry
 }
 var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	0,   // 0: rkcy.v1.Error.code:type_name -> rkcy.v1.Code
-	70,  // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
+	72,  // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
 	2,   // 2: rkcy.v1.Step.access:type_name -> rkcy.v1.Access
 	22,  // 3: rkcy.v1.Step.result:type_name -> rkcy.v1.StepResult
 	11,  // 4: rkcy.v1.Step.precondition:type_name -> rkcy.v1.Precondition
@@ -6884,102 +7047,104 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	1,   // 9: rkcy.v1.Transaction.mode:type_name -> rkcy.v1.Mode
 	12,  // 10: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
 	7,   // 11: rkcy.v1.Transaction.call:type_name -> rkcy.v1.Step
-	71,  // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
+	73,  // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
 	20,  // 13: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
 	17,  // 14: rkcy.v1.Transaction.scheduled:type_name -> rkcy.v1.Scheduled
 	16,  // 15: rkcy.v1.Transaction.kept_roles:type_name -> rkcy.v1.KeptRole
 	3,   // 16: rkcy.v1.Transaction.live:type_name -> rkcy.v1.LiveRun
-	15,  // 17: rkcy.v1.ReadSet.roles:type_name -> rkcy.v1.RoleCheck
-	72,  // 18: rkcy.v1.RoleCheck.sharers:type_name -> rkcy.v1.RoleCheck.SharersEntry
-	6,   // 19: rkcy.v1.Scheduled.failure:type_name -> rkcy.v1.Error
-	7,   // 20: rkcy.v1.SchedulePayload.call:type_name -> rkcy.v1.Step
-	23,  // 21: rkcy.v1.Idempotency.coordinator:type_name -> rkcy.v1.Participant
-	21,  // 22: rkcy.v1.Idempotency.redrive:type_name -> rkcy.v1.RedriveAttempt
-	6,   // 23: rkcy.v1.StepResult.error:type_name -> rkcy.v1.Error
-	50,  // 24: rkcy.v1.StepResult.retry:type_name -> rkcy.v1.CallState
-	19,  // 25: rkcy.v1.StepResult.cancelled:type_name -> rkcy.v1.CallChange
-	13,  // 26: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
-	7,   // 27: rkcy.v1.Visit.steps:type_name -> rkcy.v1.Step
-	23,  // 28: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
-	25,  // 29: rkcy.v1.Visit.saga:type_name -> rkcy.v1.Saga
-	7,   // 30: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
-	7,   // 31: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
-	7,   // 32: rkcy.v1.Visit.upgrades:type_name -> rkcy.v1.Step
-	7,   // 33: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
-	23,  // 34: rkcy.v1.Visit.turns:type_name -> rkcy.v1.Participant
-	14,  // 35: rkcy.v1.Visit.reads:type_name -> rkcy.v1.ReadSet
-	7,   // 36: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
-	6,   // 37: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
-	26,  // 38: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
-	0,   // 39: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
-	23,  // 40: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
-	30,  // 41: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
-	61,  // 42: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
-	26,  // 43: rkcy.v1.Outcome.markers:type_name -> rkcy.v1.SentMarker
-	24,  // 44: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
-	30,  // 45: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
-	29,  // 46: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
-	27,  // 47: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
-	28,  // 48: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
-	34,  // 49: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
-	35,  // 50: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
-	33,  // 51: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
-	32,  // 52: rkcy.v1.ProcessRecord.local_visit:type_name -> rkcy.v1.LocalVisit
-	12,  // 53: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
-	37,  // 54: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
-	38,  // 55: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
-	40,  // 56: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
-	41,  // 57: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
-	41,  // 58: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
-	41,  // 59: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
-	41,  // 60: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
-	38,  // 61: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
-	44,  // 62: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
-	45,  // 63: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
-	2,   // 64: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
-	46,  // 65: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
-	48,  // 66: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
-	4,   // 67: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
-	19,  // 68: rkcy.v1.Lock.calls:type_name -> rkcy.v1.CallChange
-	24,  // 69: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
-	2,   // 70: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
-	50,  // 71: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
-	61,  // 72: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
-	7,   // 73: rkcy.v1.Delivery.call:type_name -> rkcy.v1.Step
-	50,  // 74: rkcy.v1.Delivery.retry:type_name -> rkcy.v1.CallState
-	61,  // 75: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
-	55,  // 76: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
-	54,  // 77: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
-	12,  // 78: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
-	47,  // 79: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
-	49,  // 80: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
-	52,  // 81: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
-	27,  // 82: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
-	43,  // 83: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
-	42,  // 84: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	60,  // 85: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
-	58,  // 86: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
-	54,  // 87: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
-	57,  // 88: rkcy.v1.StateRecord.call_cursor:type_name -> rkcy.v1.CallCursor
-	59,  // 89: rkcy.v1.Checkpoint.poison_candidates:type_name -> rkcy.v1.PoisonCandidate
-	6,   // 90: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
-	23,  // 91: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	64,  // 92: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
-	30,  // 93: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
-	63,  // 94: rkcy.v1.Response.throttle:type_name -> rkcy.v1.Throttle
-	62,  // 95: rkcy.v1.Response.flow_control:type_name -> rkcy.v1.FlowControl
-	14,  // 96: rkcy.v1.Response.reads:type_name -> rkcy.v1.ReadSet
-	5,   // 97: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
-	13,  // 98: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
-	66,  // 99: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
-	21,  // 100: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
-	46,  // 101: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
-	46,  // 102: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
-	103, // [103:103] is the sub-list for method output_type
-	103, // [103:103] is the sub-list for method input_type
-	103, // [103:103] is the sub-list for extension type_name
-	103, // [103:103] is the sub-list for extension extendee
-	0,   // [0:103] is the sub-list for field type_name
+	52,  // 17: rkcy.v1.Transaction.destination:type_name -> rkcy.v1.Destination
+	15,  // 18: rkcy.v1.ReadSet.roles:type_name -> rkcy.v1.RoleCheck
+	74,  // 19: rkcy.v1.RoleCheck.sharers:type_name -> rkcy.v1.RoleCheck.SharersEntry
+	6,   // 20: rkcy.v1.Scheduled.failure:type_name -> rkcy.v1.Error
+	7,   // 21: rkcy.v1.SchedulePayload.call:type_name -> rkcy.v1.Step
+	23,  // 22: rkcy.v1.Idempotency.coordinator:type_name -> rkcy.v1.Participant
+	21,  // 23: rkcy.v1.Idempotency.redrive:type_name -> rkcy.v1.RedriveAttempt
+	6,   // 24: rkcy.v1.StepResult.error:type_name -> rkcy.v1.Error
+	50,  // 25: rkcy.v1.StepResult.retry:type_name -> rkcy.v1.CallState
+	19,  // 26: rkcy.v1.StepResult.cancelled:type_name -> rkcy.v1.CallChange
+	13,  // 27: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
+	7,   // 28: rkcy.v1.Visit.steps:type_name -> rkcy.v1.Step
+	23,  // 29: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
+	25,  // 30: rkcy.v1.Visit.saga:type_name -> rkcy.v1.Saga
+	7,   // 31: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
+	7,   // 32: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
+	7,   // 33: rkcy.v1.Visit.upgrades:type_name -> rkcy.v1.Step
+	7,   // 34: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
+	23,  // 35: rkcy.v1.Visit.turns:type_name -> rkcy.v1.Participant
+	14,  // 36: rkcy.v1.Visit.reads:type_name -> rkcy.v1.ReadSet
+	7,   // 37: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
+	6,   // 38: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
+	26,  // 39: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
+	0,   // 40: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
+	23,  // 41: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
+	30,  // 42: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
+	63,  // 43: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
+	26,  // 44: rkcy.v1.Outcome.markers:type_name -> rkcy.v1.SentMarker
+	24,  // 45: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
+	30,  // 46: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
+	29,  // 47: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
+	27,  // 48: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
+	28,  // 49: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
+	34,  // 50: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
+	35,  // 51: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
+	33,  // 52: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
+	32,  // 53: rkcy.v1.ProcessRecord.local_visit:type_name -> rkcy.v1.LocalVisit
+	12,  // 54: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
+	37,  // 55: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
+	38,  // 56: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
+	40,  // 57: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
+	41,  // 58: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
+	41,  // 59: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
+	41,  // 60: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
+	41,  // 61: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
+	38,  // 62: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
+	44,  // 63: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
+	45,  // 64: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
+	2,   // 65: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
+	46,  // 66: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
+	48,  // 67: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
+	4,   // 68: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
+	19,  // 69: rkcy.v1.Lock.calls:type_name -> rkcy.v1.CallChange
+	24,  // 70: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
+	2,   // 71: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
+	50,  // 72: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
+	63,  // 73: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
+	7,   // 74: rkcy.v1.Delivery.call:type_name -> rkcy.v1.Step
+	50,  // 75: rkcy.v1.Delivery.retry:type_name -> rkcy.v1.CallState
+	52,  // 76: rkcy.v1.Binding.destination:type_name -> rkcy.v1.Destination
+	63,  // 77: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
+	57,  // 78: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
+	56,  // 79: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
+	12,  // 80: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
+	47,  // 81: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
+	49,  // 82: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
+	54,  // 83: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
+	27,  // 84: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
+	43,  // 85: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
+	42,  // 86: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
+	62,  // 87: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
+	60,  // 88: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
+	56,  // 89: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
+	59,  // 90: rkcy.v1.StateRecord.call_cursor:type_name -> rkcy.v1.CallCursor
+	61,  // 91: rkcy.v1.Checkpoint.poison_candidates:type_name -> rkcy.v1.PoisonCandidate
+	6,   // 92: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
+	23,  // 93: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
+	66,  // 94: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
+	30,  // 95: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
+	65,  // 96: rkcy.v1.Response.throttle:type_name -> rkcy.v1.Throttle
+	64,  // 97: rkcy.v1.Response.flow_control:type_name -> rkcy.v1.FlowControl
+	14,  // 98: rkcy.v1.Response.reads:type_name -> rkcy.v1.ReadSet
+	5,   // 99: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
+	13,  // 100: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
+	68,  // 101: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
+	21,  // 102: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
+	46,  // 103: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
+	46,  // 104: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
+	105, // [105:105] is the sub-list for method output_type
+	105, // [105:105] is the sub-list for method input_type
+	105, // [105:105] is the sub-list for extension type_name
+	105, // [105:105] is the sub-list for extension extendee
+	0,   // [0:105] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }
@@ -7005,7 +7170,7 @@ func file_rkcy_v1_txn_proto_init() {
 		(*Received_Evicted)(nil),
 	}
 	file_rkcy_v1_txn_proto_msgTypes[41].OneofWrappers = []any{}
-	file_rkcy_v1_txn_proto_msgTypes[50].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[52].OneofWrappers = []any{
 		(*StateRecord_Lock)(nil),
 		(*StateRecord_SuspendedVisit)(nil),
 		(*StateRecord_IdempotencyRecord)(nil),
@@ -7023,7 +7188,7 @@ func file_rkcy_v1_txn_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_txn_proto_rawDesc), len(file_rkcy_v1_txn_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   67,
+			NumMessages:   69,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1498,6 +1498,15 @@ func (m *Transaction) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe
 	if m.Restricted {
 		p = wire.Byte(wire.Fixed16(p, 0x03f0), byte(protowire.EncodeBool(m.Restricted)))
 	}
+	if m.Destination != nil {
+		start := wire.Open(wire.Fixed16(p, 0x03fa))
+		p = m.Destination.PutWire(start, end, o)
+		if !wire.CloseShort(start, p) {
+			if p = wire.CloseLong(start, p, end); p == nil {
+				return nil
+			}
+		}
+	}
 	if len(m.Secret) > 0 {
 		if p = wire.Bytes(wire.Fixed16(p, 0x06a2), end, m.Secret); p == nil {
 			return nil
@@ -1595,6 +1604,9 @@ func (m *Transaction) SizeWire(o wire.Mode) (n int) {
 	}
 	if m.Restricted {
 		n += 2 + 1
+	}
+	if m.Destination != nil {
+		n += 2 + protowire.SizeBytes(m.Destination.SizeWire(o))
 	}
 	if len(m.Secret) > 0 {
 		n += 2 + protowire.SizeBytes(len(m.Secret))
@@ -1865,6 +1877,14 @@ func (m *Transaction) mergeWire(h *wire.Heap, s string, o wire.Mode) *Transactio
 			m.Restricted, i = v != 0, after
 			t = wire.Peek(s, i)
 		}
+		if t == 0x03fa {
+			var part string
+			part, i = wire.ReadPart(s, i+2)
+			if m.Destination = m.Destination.mergeWire(h, part, o.Deeper()); m.Destination == nil {
+				return nil
+			}
+			t = wire.Peek(s, i)
+		}
 		if t == 0x06a2 {
 			m.Secret, i = h.ReadBytes(m.Secret, s, i+2, o)
 			t = wire.Peek(s, i)
@@ -1902,7 +1922,7 @@ func (m *Transaction) copyWire(h *wire.Heap, o wire.Mode) *Transaction {
 	c.System = m.System
 	c.Restricted = m.Restricted
 	if o.Examines() {
-		h.Count(18*len(m.Headers) + 7*len(m.KeptRoles) + 7*len(m.Sharers) + 180)
+		h.Count(18*len(m.Headers) + 7*len(m.KeptRoles) + 7*len(m.Sharers) + 187)
 		if c.Request != "" && !h.Examine(&c.Request, o) {
 			return nil
 		}
@@ -1971,6 +1991,11 @@ func (m *Transaction) copyWire(h *wire.Heap, o wire.Mode) *Transaction {
 		}
 		c.Sharers = list
 	}
+	if m.Destination != nil {
+		if c.Destination = m.Destination.copyWire(h, o); c.Destination == nil {
+			return nil
+		}
+	}
 	if len(m.Secret) > 0 {
 		c.Secret = h.CopyBytes(m.Secret, o)
 	}
@@ -2009,6 +2034,7 @@ func (m *Transaction) equalWire(c *Transaction) bool {
 		m.Guarded == c.Guarded &&
 		m.System == c.System &&
 		m.Restricted == c.Restricted &&
+		m.Destination.equalWire(c.Destination) &&
 		string(m.Secret) == string(c.Secret) &&
 		string(m.unknownFields) == string(c.unknownFields)
 }
@@ -9378,6 +9404,323 @@ func (m *Delivery) equalWire(c *Delivery) bool {
 	}
 	return m.Call.equalWire(c.Call) &&
 		m.Retry.equalWire(c.Retry) &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
+var wireType_Destination = wire.NewType()
+
+func (m *Destination) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
+	if m == nil || len(m.unknownFields) > 0 || uintptr(p) > end {
+		return nil
+	}
+	if m.Version != 0 {
+		p = wire.Number(wire.Byte(p, 0x08), uint64(m.Version))
+	}
+	if len(m.Tenant) > 0 {
+		if p = wire.Bytes(wire.Byte(p, 0x12), end, m.Tenant); p == nil {
+			return nil
+		}
+	}
+	if m.Owned {
+		p = wire.Byte(wire.Byte(p, 0x18), byte(protowire.EncodeBool(m.Owned)))
+	}
+	return p
+}
+
+func (m *Destination) SizeWire(o wire.Mode) (n int) {
+	if m == nil {
+		return 0
+	}
+	if m.Version != 0 {
+		n += 1 + protowire.SizeVarint(uint64(m.Version))
+	}
+	if len(m.Tenant) > 0 {
+		n += 1 + protowire.SizeBytes(len(m.Tenant))
+	}
+	if m.Owned {
+		n += 1 + 1
+	}
+	return n + len(m.unknownFields)
+}
+
+func (*Destination) NewWire(h *wire.Heap, raw []byte, trusted bool) proto.Message {
+	s, o := h.Input(raw, trusted, true)
+	if r := (*Destination)(nil).mergeWire(h, s, o); r != nil {
+		return r
+	}
+	return nil
+}
+
+func (m *Destination) MergeWire(h *wire.Heap, s string, o wire.Mode) proto.Message {
+	if r := m.mergeWire(h, s, o); r != nil {
+		return r
+	}
+	return nil
+}
+
+func (m *Destination) CopyWire(h *wire.Heap, check bool) proto.Message {
+	if r := m.copyWire(h, h.CopyMode(check)); r != nil {
+		return r
+	}
+	return nil
+}
+
+func (m *Destination) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Destination)
+	return ok && m.equalWire(c)
+}
+
+func (m *Destination) mergeWire(h *wire.Heap, s string, o wire.Mode) *Destination {
+	if m == nil {
+		if m = (*Destination)(h.Take(wireType_Destination, unsafe.Sizeof(*m))); m == nil {
+			m = wire.New[Destination](h, wireType_Destination)
+		}
+	}
+	for i, pass := 0, 0; i != len(s); pass++ {
+		if pass == wire.MaxPasses {
+			return wire.MergeRest(m, s, i, o)
+		}
+		t := wire.Peek(s, i)
+		_ = t
+		if byte(t) == 0x08 {
+			v := uint64(t >> 8)
+			if i += 2; v >= 0x80 {
+				v, i = wire.ReadNumber(s, i-1)
+			}
+			m.Version = uint64(v)
+			t = wire.Peek(s, i)
+		}
+		if byte(t) == 0x12 {
+			m.Tenant, i = h.ReadBytes(m.Tenant, s, i+1, o)
+			t = wire.Peek(s, i)
+		}
+		if byte(t) == 0x18 {
+			v := uint64(t >> 8)
+			if i += 2; v >= 0x80 {
+				v, i = wire.ReadNumber(s, i-1)
+			}
+			m.Owned = v != 0
+			t = wire.Peek(s, i)
+		}
+	}
+	return m
+}
+
+func (m *Destination) copyWire(h *wire.Heap, o wire.Mode) *Destination {
+	if m == nil || len(m.unknownFields) > 0 {
+		return nil
+	}
+	var c *Destination
+	if c = (*Destination)(h.Take(wireType_Destination, unsafe.Sizeof(*c))); c == nil {
+		c = wire.New[Destination](h, wireType_Destination)
+	}
+	c.Version = m.Version
+	c.Owned = m.Owned
+	if o.Examines() {
+		h.Count(19)
+	}
+	if len(m.Tenant) > 0 {
+		c.Tenant = h.CopyBytes(m.Tenant, o)
+	}
+	return c
+}
+
+func (m *Destination) equalWire(c *Destination) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Version == c.Version &&
+		string(m.Tenant) == string(c.Tenant) &&
+		m.Owned == c.Owned &&
+		string(m.unknownFields) == string(c.unknownFields)
+}
+
+var wireType_Binding = wire.NewType()
+
+func (m *Binding) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
+	if m == nil || len(m.unknownFields) > 0 || uintptr(p) > end {
+		return nil
+	}
+	if len(m.Concern) > 0 {
+		if p = wire.Text(wire.Byte(p, 0x0a), end, m.Concern, o); p == nil {
+			return nil
+		}
+	}
+	if len(m.Key) > 0 {
+		if p = wire.Text(wire.Byte(p, 0x12), end, m.Key, o); p == nil {
+			return nil
+		}
+	}
+	if len(m.Name) > 0 {
+		if p = wire.Text(wire.Byte(p, 0x1a), end, m.Name, o); p == nil {
+			return nil
+		}
+	}
+	if len(m.TxnId) > 0 {
+		if p = wire.Bytes(wire.Byte(p, 0x22), end, m.TxnId); p == nil {
+			return nil
+		}
+	}
+	if m.Destination != nil {
+		start := wire.Open(wire.Byte(p, 0x2a))
+		p = m.Destination.PutWire(start, end, o)
+		if !wire.CloseShort(start, p) {
+			if p = wire.CloseLong(start, p, end); p == nil {
+				return nil
+			}
+		}
+	}
+	return p
+}
+
+func (m *Binding) SizeWire(o wire.Mode) (n int) {
+	if m == nil {
+		return 0
+	}
+	if len(m.Concern) > 0 {
+		n += 1 + protowire.SizeBytes(len(m.Concern))
+	}
+	if len(m.Key) > 0 {
+		n += 1 + protowire.SizeBytes(len(m.Key))
+	}
+	if len(m.Name) > 0 {
+		n += 1 + protowire.SizeBytes(len(m.Name))
+	}
+	if len(m.TxnId) > 0 {
+		n += 1 + protowire.SizeBytes(len(m.TxnId))
+	}
+	if m.Destination != nil {
+		n += 1 + protowire.SizeBytes(m.Destination.SizeWire(o))
+	}
+	return n + len(m.unknownFields)
+}
+
+func (*Binding) NewWire(h *wire.Heap, raw []byte, trusted bool) proto.Message {
+	s, o := h.Input(raw, trusted, true)
+	if r := (*Binding)(nil).mergeWire(h, s, o); r != nil {
+		return r
+	}
+	return nil
+}
+
+func (m *Binding) MergeWire(h *wire.Heap, s string, o wire.Mode) proto.Message {
+	if r := m.mergeWire(h, s, o); r != nil {
+		return r
+	}
+	return nil
+}
+
+func (m *Binding) CopyWire(h *wire.Heap, check bool) proto.Message {
+	if r := m.copyWire(h, h.CopyMode(check)); r != nil {
+		return r
+	}
+	return nil
+}
+
+func (m *Binding) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Binding)
+	return ok && m.equalWire(c)
+}
+
+func (m *Binding) mergeWire(h *wire.Heap, s string, o wire.Mode) *Binding {
+	if m == nil {
+		if m = (*Binding)(h.Take(wireType_Binding, unsafe.Sizeof(*m))); m == nil {
+			m = wire.New[Binding](h, wireType_Binding)
+		}
+	}
+	for i, pass := 0, 0; i != len(s); pass++ {
+		if pass == wire.MaxPasses {
+			return wire.MergeRest(m, s, i, o)
+		}
+		t := wire.Peek(s, i)
+		_ = t
+		if byte(t) == 0x0a {
+			if o.Aliases() && wire.IsShort(s, i, t) {
+				m.Concern, i = wire.ReadShort(s, i, t)
+			} else {
+				m.Concern, i = h.ReadText(s, i+1, o)
+			}
+			t = wire.Peek(s, i)
+		}
+		if byte(t) == 0x12 {
+			if o.Aliases() && wire.IsShort(s, i, t) {
+				m.Key, i = wire.ReadShort(s, i, t)
+			} else {
+				m.Key, i = h.ReadText(s, i+1, o)
+			}
+			t = wire.Peek(s, i)
+		}
+		if byte(t) == 0x1a {
+			if o.Aliases() && wire.IsShort(s, i, t) {
+				m.Name, i = wire.ReadShort(s, i, t)
+			} else {
+				m.Name, i = h.ReadText(s, i+1, o)
+			}
+			t = wire.Peek(s, i)
+		}
+		if byte(t) == 0x22 {
+			m.TxnId, i = h.ReadBytes(m.TxnId, s, i+1, o)
+			t = wire.Peek(s, i)
+		}
+		if byte(t) == 0x2a {
+			var part string
+			if wire.IsShort(s, i, t) {
+				part, i = wire.ReadShort(s, i, t)
+			} else {
+				part, i = wire.ReadPart(s, i+1)
+			}
+			if m.Destination = m.Destination.mergeWire(h, part, o.Deeper()); m.Destination == nil {
+				return nil
+			}
+			t = wire.Peek(s, i)
+		}
+	}
+	return m
+}
+
+func (m *Binding) copyWire(h *wire.Heap, o wire.Mode) *Binding {
+	if m == nil || len(m.unknownFields) > 0 {
+		return nil
+	}
+	var c *Binding
+	if c = (*Binding)(h.Take(wireType_Binding, unsafe.Sizeof(*c))); c == nil {
+		c = wire.New[Binding](h, wireType_Binding)
+	}
+	c.Concern = m.Concern
+	c.Key = m.Key
+	c.Name = m.Name
+	if o.Examines() {
+		h.Count(30)
+		if c.Concern != "" && !h.Examine(&c.Concern, o) {
+			return nil
+		}
+		if c.Key != "" && !h.Examine(&c.Key, o) {
+			return nil
+		}
+		if c.Name != "" && !h.Examine(&c.Name, o) {
+			return nil
+		}
+	}
+	if len(m.TxnId) > 0 {
+		c.TxnId = h.CopyBytes(m.TxnId, o)
+	}
+	if m.Destination != nil {
+		if c.Destination = m.Destination.copyWire(h, o); c.Destination == nil {
+			return nil
+		}
+	}
+	return c
+}
+
+func (m *Binding) equalWire(c *Binding) bool {
+	if m == nil || c == nil {
+		return m == c
+	}
+	return m.Concern == c.Concern &&
+		m.Key == c.Key &&
+		m.Name == c.Name &&
+		string(m.TxnId) == string(c.TxnId) &&
+		m.Destination.equalWire(c.Destination) &&
 		string(m.unknownFields) == string(c.unknownFields)
 }
 
