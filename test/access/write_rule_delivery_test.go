@@ -119,6 +119,9 @@ func TestBestEffortCallEndsWithItsInstance(t *testing.T) {
 		"another tenant": {ends: true, happen: func(t *testing.T, r *concerntest.Runner) {
 			concerntest.Start(t, r, teamv1.InvoiceUpdate(invoice("evil"), "org")).Ok()
 		}},
+		"no tenant": {ends: true, happen: func(t *testing.T, r *concerntest.Runner) {
+			concerntest.Start(t, r, teamv1.InvoiceUpdate(invoice(""), "org")).Ok()
+		}},
 		"a successor": {ends: true, happen: func(t *testing.T, r *concerntest.Runner) {
 			concerntest.Start(t, r, teamv1.InvoiceDelete("hook")).Ok()
 			concerntest.Start(t, r, teamv1.InvoiceCreate(invoice("acme"))).Ok()
@@ -195,5 +198,102 @@ func TestBestEffortCallIsCheckedOnce(t *testing.T) {
 				t.Errorf("got %d attempts, want 2", *attempts)
 			}
 		})
+	}
+}
+
+// Each function schedules a call for the invoice "hook". Afterwards, that is either left alone or replaced.
+func TestBestEffortCallBelongsToTheInstanceThatCommits(t *testing.T) {
+	const invoices = teamv1.InvoiceConcern
+	hook := func(org string) *teamv1.Invoice { return &teamv1.Invoice{Id: "hook", Org: org} }
+	later := func(key string) txn.TypedStep[*teamv1.Ref] {
+		return notifyStep(invoices, key).At(concerntest.Epoch().Add(time.Hour))
+	}
+	here, fromAfar := txn.ScheduleCall(invoices, "hook", "", later("hook")), txn.ScheduleCall(invoices, "acme", "", later("hook"))
+	create, remove := teamv1.InvoiceCreate(hook("acme")).Step, teamv1.InvoiceDelete("hook").Step
+	for name, c := range map[string]struct {
+		exists bool
+		steps  []txn.Step
+		want   int
+	}{
+		"created before":           {false, []txn.Step{create, fromAfar.Step}, 2},
+		"created afterwards":       {false, []txn.Step{here.Step, create}, 2},
+		"created afterwards, afar": {false, []txn.Step{fromAfar.Step, create}, 2},
+		"replaced before":          {true, []txn.Step{remove, create, fromAfar.Step}, 2},
+		"moved before": {false, []txn.Step{
+			trusted(teamv1.InvoiceCreate(hook("evil")).Step), trusted(teamv1.InvoiceUpdate(hook("acme"), "org").Step), fromAfar.Step,
+		}, 2},
+		"created and deleted":       {false, []txn.Step{create, here.Step, remove}, 0},
+		"outliving another's timer": {true, []txn.Step{txn.ScheduleCall(invoices, "acme", "n", txn.Outliving(later("hook"))).Step}, 2},
+		"replacing another call": {true, []txn.Step{
+			txn.CancelCall(invoices, "hook", "n").Step,
+			txn.ScheduleCall(invoices, "hook", "n", later("evil").Trusted()).Step,
+			txn.ScheduleCall(invoices, "hook", "n", txn.Outliving(later("evil").Trusted())).Step,
+			txn.ScheduleCall(invoices, "hook", "n", later("hook")).Step,
+		}, 2},
+	} {
+		f := script("notify", func(tx txn.Tx) error {
+			for _, step := range c.steps {
+				tx.Call(step)
+			}
+			return nil
+		})
+		for who, caller := range map[string]txn.Caller{"staff": {}, "admin": teamUser("alice")} {
+			for _, replaced := range []bool{false, true} {
+				t.Run(fmt.Sprint(name, "/", who, "/", replaced), func(t *testing.T) {
+					r, got := withNotify(t, teamApplication().Concerns, invoices, f)
+					r.Put(append(teamData(), &teamv1.Invoice{Id: "evil", Org: "evil"})...)
+					if c.exists {
+						r.Put(hook("acme"))
+					}
+					concerntest.StartAs(t, r, caller, invoke(f)).Ok()
+					want := c.want
+					if replaced {
+						if r.Instance(invoices, "hook") != nil {
+							wantCode(t, runAs(t, r, txn.Caller{}, remove), allowed)
+						}
+						wantCode(t, runAs(t, r, txn.Caller{}, create), allowed)
+						want = 0
+					}
+					r.Advance(4 * time.Hour)
+					if failed := r.FailedCalls(); *got != want || len(failed) > 0 {
+						t.Errorf("got %d attempts, want %d; failed calls: %v", *got, want, failed)
+					}
+				})
+			}
+		}
+	}
+}
+
+func TestBestEffortCallForAFutureKeyEndsWithItsFirstInstance(t *testing.T) {
+	const key = "acme/new"
+	r, attempts := withNotify(t, teamApplication().Concerns, teamv1.DocConcern)
+	r.Put(teamData()...)
+	later := notifyStep(teamv1.DocConcern, key).At(r.Now().Add(time.Hour))
+	concerntest.StartAs(t, r, teamUser("eddie"), txn.ScheduleCall(teamv1.DocConcern, key, "", later)).Ok()
+	concerntest.Start(t, r, teamv1.DocCreate(&teamv1.Doc{Id: key})).Ok()
+	r.Advance(61 * time.Minute)
+	concerntest.Start(t, r, teamv1.DocDelete(docKey("acme", "new"))).Ok()
+	concerntest.Start(t, r, teamv1.DocCreate(&teamv1.Doc{Id: key})).Ok()
+	r.Advance(4 * time.Hour)
+	if *attempts != 1 {
+		t.Errorf("got %d attempts, want 1", *attempts)
+	}
+}
+
+func TestSagaUndoesCreationsDespiteTheGapInVersions(t *testing.T) {
+	f := txn.NewSaga("twice", func(saga txn.Saga, _ *teamv1.Ref) (*teamv1.Ref, error) {
+		notes := officev1.Notes(saga)
+		notes.Create(noteOf("ann", "x"))
+		txn.Call(saga, rewriteNote("x").CompensatedBy(txn.CommandRead))
+		notes.Delete("x")
+		if _, err := notes.Create(noteOf("ann", "x")).Get(); err != nil {
+			return nil, err
+		}
+		return nil, txn.Errorf(errcode.FailedPrecondition, "undo it")
+	})
+	r, _ := withNotify(t, officeApplication().Concerns, officev1.NoteConcern, f)
+	wantCode(t, runAs(t, r, txn.Caller{}, invoke(f).Step), errcode.FailedPrecondition)
+	if left := r.Instance(officev1.NoteConcern, "x"); left != nil {
+		t.Errorf("the saga has left %v", left)
 	}
 }

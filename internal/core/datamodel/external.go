@@ -61,10 +61,10 @@ func (c *Command) Prepare(v *rkcyv1.Visit, instance *rkcyv1.Instance) *ExternalC
 		call.Refusal = s.checkExternal(v, step, instance)
 		call.Unmet = cmp.Or(call.Unmet, call.Refusal)
 	}
-	isGone := instance.GetVersion() == 0 || v.GetTxn().GetDestination() != nil && !s.isDestination(v.GetTxn(), instance, step.GetKey())
-	if call.Refusal == nil && isGone {
+	if call.Refusal == nil && instance.GetVersion() == 0 {
 		call.Refusal = txn.AsError(s.missing(step.GetKey()))
 	}
+	call.Refusal = cmp.Or(call.Refusal, s.checkRecipient(v.GetTxn(), instance, step.GetKey()))
 	return call
 }
 

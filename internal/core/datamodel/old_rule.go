@@ -4,7 +4,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -21,9 +20,6 @@ func (s *Concern) wasUnclaimed(v *rkcyv1.Visit, instance proto.Message) bool {
 	return !v.GetTxn().GetRestricted() && !s.rule.IsClaimed(instance)
 }
 
-// hasOldRule reports whether an earlier release has submitted or stored t for an end user.
-func hasOldRule(t *rkcyv1.Transaction) bool { return txnstate.HasUserRights(t) && !t.GetRestricted() }
-
 // wasCheckedFromAfar reports whether v is a best-effort call under the old rule. If it lacks a role, an added step has checked
 // that, too late for the call to keep it.
-func wasCheckedFromAfar(v *rkcyv1.Visit) bool { return hasOldRule(v.GetTxn()) && isDelivery(v) }
+func wasCheckedFromAfar(v *rkcyv1.Visit) bool { return !v.GetTxn().GetRestricted() && isDelivery(v) }

@@ -304,8 +304,11 @@ func (s *Concern) refuseWrite(caller txn.Caller, step *rkcyv1.Step, instance pro
 // checkExternal applies the write rule to an external call, which acts on the owner's behalf at another service. The call
 // lasts too long to lock a membership, so it uses the role that its saga has read last.
 func (s *Concern) checkExternal(v *rkcyv1.Visit, step *rkcyv1.Step, stored *rkcyv1.Instance) *txn.Error {
-	if !s.guards(v, step) || v.GetTxn().GetDestination() != nil { // the latter was checked when it was scheduled
+	if !s.guards(v, step) || v.GetTxn().GetRecipient().GetChecked() {
 		return nil
+	}
+	if isClosed(v, s.rule) {
+		return refuseAll(s.rule, step).refusal
 	}
 	instance, err := s.decode(stored, step.GetKey())
 	if err != nil || instance == nil || s.wasUnclaimed(v, instance) {

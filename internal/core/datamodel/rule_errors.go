@@ -64,14 +64,13 @@ func callName(step *rkcyv1.Step) string {
 	case txn.CommandRead, txn.CommandCreate, txn.CommandUpdate, txn.CommandUpsert, txn.CommandEnsure, txn.CommandDelete:
 		call = strings.ToUpper(call[:1]) + call[1:]
 	case txn.CommandSchedule:
-		call = "ScheduleCall"
+		call = "ScheduleCall (and to a command that it schedules)"
 	case txn.CommandCancel:
 		call = "CancelCall"
 	case txnctx.CommandEdit:
 		call = "Edit"
 	case txnstate.CommandAuthorize:
-		command, _ := authorized(step)
-		call = "the scheduled step " + string(command)
+		call = "the scheduled step " + string(step.GetPayload())
 	}
 	if step.GetExternal() {
 		call += needsEarlierRole

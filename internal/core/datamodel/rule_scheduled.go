@@ -1,7 +1,6 @@
 package datamodel
 
 import (
-	"bytes"
 	"cmp"
 	"slices"
 
@@ -90,7 +89,7 @@ func changesExisting(command *rkcyv1.Step) bool {
 }
 
 // checkScheduled applies the write rule to the command that a call of txn.CommandSchedule schedules, so that its caller
-// learns of a refusal. If the command is on another instance, the step from visitTarget checks it there.
+// learns of a refusal. If the command is on another instance, an added step checks it there.
 func (s *Concern) checkScheduled(call *modelapi.Call) verdict {
 	if !isGuarded(call.Visit) {
 		return verdict{}
@@ -105,7 +104,7 @@ func (s *Concern) checkScheduled(call *modelapi.Call) verdict {
 	case s.Rules.Has(command.GetConcern()) && isClosed(call.Visit, s.Rules.Concern(command.GetConcern())):
 		return refuseAll(s.Rules.Concern(command.GetConcern()), command)
 	case changesExisting(command) && txnstate.SameInstance(command, call.Step):
-		return s.checkTarget(call, authorizing(call, command), call.Instance.Current)
+		return s.authorize(call, authorizing(call, command), call.Instance.Current)
 	}
 	return verdict{}
 }
@@ -118,64 +117,23 @@ func authorizing(call *modelapi.Call, command *rkcyv1.Step) *rkcyv1.Step {
 	return check
 }
 
-// visitTarget gives t, which the call schedules, its destination. If the command of t is on another instance, visitTarget adds
-// the step that checks the command there, and finds the destination.
-func (s *Concern) visitTarget(call *modelapi.Call, in *rkcyv1.SchedulePayload, t *rkcyv1.Transaction, out *modelapi.Effect) (err *txn.Error) {
-	command, binds := commandOf(in.GetCall()), needsDestination(call.Visit, in)
-	if command == nil {
+// checkFromAfar returns the step that applies the write rule to a scheduled command on another instance than the call's, or nil.
+func (s *Concern) checkFromAfar(call *modelapi.Call, command *rkcyv1.Step) *rkcyv1.Step {
+	if command == nil || txnstate.SameInstance(command, call.Step) || !s.guardsScheduled(call, command) || !changesExisting(command) {
 		return nil
 	}
-	if txnstate.SameInstance(command, call.Step) {
-		if binds {
-			t.Destination, err = s.destinationOf(call, call.Instance.Current, s.guardsScheduled(call, command))
-		}
-		return err
-	}
-	checks := s.guardsScheduled(call, command) && changesExisting(command)
-	if !checks && !binds {
-		return nil
-	}
-	check, name := authorizing(call, command), t.GetScheduled()
-	check.Owner, check.Trusted = txnstate.OwnerOf(s.Definition.Name, call.Step.GetKey()), !checks
-	if binds {
-		binding := &rkcyv1.Binding{Concern: name.GetConcern(), Key: name.GetKey(), Name: name.GetName(), TxnId: t.GetId()}
-		check.Payload = codec.AppendTrusted([]byte(command.GetCommand()+"/"), binding)
-	}
-	out.Steps = append(out.Steps, check)
-	return nil
+	check := authorizing(call, command)
+	check.Owner = txnstate.OwnerOf(s.Definition.Name, call.Step.GetKey())
+	return check
 }
 
-// authorize implements txnstate.CommandAuthorize. When an added step runs depends on where the instances are, so it ignores the
-// transaction's own changes.
-func (s *Concern) authorize(call *modelapi.Call, out *modelapi.Effect) (abort *txn.Error) {
-	if !call.Step.GetTrusted() && guardsConcern(call.Visit, s.rule) {
-		if d := s.checkTarget(call, call.Step, call.Instance.Committed); d.stops() {
-			return d.apply(call, out)
-		}
-	}
-	if _, binding := authorized(call.Step); binding != nil {
-		return s.reportDestination(call, binding, out)
-	}
-	return nil
-}
-
-// authorized splits the payload of a step of txnstate.CommandAuthorize.
-func authorized(step *rkcyv1.Step) (command, binding []byte) {
-	command, binding, _ = bytes.Cut(step.GetPayload(), []byte("/"))
-	return command, binding
-}
-
-// checkTarget applies the rule for a step of txnstate.CommandAuthorize to a state of the call's instance.
-func (s *Concern) checkTarget(call *modelapi.Call, step *rkcyv1.Step, stored *rkcyv1.Instance) verdict {
+// authorize runs a step of txnstate.CommandAuthorize against a state of the call's instance.
+func (s *Concern) authorize(call *modelapi.Call, step *rkcyv1.Step, stored *rkcyv1.Instance) verdict {
 	instance, err := s.view(call, stored, step.GetKey())
-	if err != nil {
+	if err != nil || !guardsConcern(call.Visit, s.rule) {
 		return verdict{refusal: err}
 	}
-	if instance == nil {
-		instance = s.rule.ImpliedBy(step.GetKey(), call.Visit.GetTxn().GetCallerName())
-	}
-	command, _ := authorized(step)
-	return s.checkCurrent(call.Visit, step, instance, s.byName[string(command)])
+	return s.checkCurrent(call.Visit, step, instance, s.byName[string(step.GetPayload())])
 }
 
 // guardScheduled decides whose rights t has, which the call schedules.

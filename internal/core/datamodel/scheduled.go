@@ -30,8 +30,14 @@ func (s *Concern) schedule(call *modelapi.Call, out *modelapi.Effect) error {
 		return txn.Errorf(errcode.InvalidArgument, "the scheduled call is invalid: %w", err)
 	}
 	t := newScheduled(call, in)
-	if err := s.visitTarget(call, in, t, out); err != nil {
-		return err
+	isAddressed := true
+	if in.GetCall().GetFunction() == txnstate.DeliveryFunction {
+		var failure *txn.Error
+		if isAddressed, failure = s.address(call, in, t); failure != nil {
+			return failure
+		}
+	} else if check := s.checkFromAfar(call, commandOf(in.GetCall())); check != nil {
+		out.Steps = append(out.Steps, check)
 	}
 	raw, _, err := call.Scratch.Encode(t)
 	if err != nil {
@@ -45,6 +51,9 @@ func (s *Concern) schedule(call *modelapi.Call, out *modelapi.Effect) error {
 		if err := call.Schedule.CheckRoom(t); err != nil {
 			return err
 		}
+	}
+	if !isAddressed {
+		out.Steps = append(out.Steps, s.seekRecipient(call, t, raw))
 	}
 	setCall(call, t.GetScheduled().GetName(), raw, out)
 	return nil
@@ -73,7 +82,7 @@ func newScheduled(call *modelapi.Call, in *rkcyv1.SchedulePayload) *rkcyv1.Trans
 	txnstate.SetCaller(t, txnstate.CallerOf(parent))
 	t.KeptRoles = txnstate.KeptRoles(v)
 	if isDelivery(v) { // its retry is the same call
-		t.KeptRoles, t.Destination = parent.GetKeptRoles(), parent.GetDestination()
+		t.KeptRoles, t.Recipient = parent.GetKeptRoles(), parent.GetRecipient()
 	}
 	guardScheduled(call, t)
 	if masks := parent.GetHeaders()[txnctx.HeaderMasks]; masks != "" { // the call may have been copied from the request

@@ -234,8 +234,8 @@ func (w *simScheduled) remember(concern string, c *rkcyv1.Change) {
 	if t := c.GetPending().GetNext().GetVisit().GetTxn(); t.GetScheduled() != nil && !t.GetScheduled().GetSaga() {
 		w.holders = append(w.holders, c.GetPending())
 	}
-	if t := c.GetPending().GetNext().GetVisit().GetTxn(); txnstate.DeliveryOf(t) != nil && t.GetDestination().GetVersion() == 0 {
-		w.sim.fail("the best-effort call %v has lost its destination", t)
+	if t := c.GetPending().GetNext().GetVisit().GetTxn(); txnstate.DeliveryOf(t) != nil && t.GetRecipient().GetVersion() == 0 {
+		w.sim.fail("the best-effort call %v has lost its recipient", t)
 	}
 	if c.GetKey() == "" {
 		return

@@ -14,7 +14,8 @@ import (
 )
 
 // trackOwnVersions advances OwnVersion for the instances that a saga has created and its unit has just changed. Call
-// it when that unit commits. A commit increases a version by 1, so a larger gap is another transaction's change.
+// it when that unit commits. A commit increases a version by 1, or a creation also by txnstate.SuccessorGap, so any other
+// difference is another transaction's change.
 //
 // A step without a compensation counts as another transaction, because deleting the instance would discard a credit
 // that the saga reports as kept. The exception is a plain update, for which no built-in compensation exists.
@@ -27,11 +28,12 @@ func trackOwnVersions(v *rkcyv1.Visit) {
 			continue
 		}
 		next := txnstate.OwnVersion(s) + 1
-		if slices.ContainsFunc(v.GetSteps(), func(call *rkcyv1.Step) bool {
+		for _, call := range v.GetSteps() {
 			r := call.GetResult()
-			return r.GetVersion() == next && r.GetError() == nil && changesInstance(call) && txnstate.SameInstance(call, s)
-		}) {
-			s.Result.OwnVersion = next
+			isNext := r.GetVersion() == next || r.GetVersion() == next+txnstate.SuccessorGap
+			if isNext && r.GetError() == nil && changesInstance(call) && txnstate.SameInstance(call, s) {
+				s.Result.OwnVersion = r.GetVersion()
+			}
 		}
 	}
 }
@@ -40,7 +42,7 @@ func trackOwnVersions(v *rkcyv1.Visit) {
 func changesInstance(call *rkcyv1.Step) bool {
 	switch call.GetCommand() {
 	// A compensation always has write access.
-	case txn.CommandRead, txnctx.CommandEdit, txn.CommandEnsure, txn.CommandSchedule, txn.CommandCancel:
+	case txn.CommandRead, txnctx.CommandEdit, txn.CommandEnsure, txn.CommandSchedule, txn.CommandCancel, txnstate.CommandBind:
 		return false
 	}
 	return call.GetAccess() == rkcyv1.Access_ACCESS_WRITE

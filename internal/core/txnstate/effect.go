@@ -21,16 +21,24 @@ const (
 const CommandReindex = "rkcy.reindex"
 
 // CommandAuthorize is the added step that applies the write rule to a command that is being scheduled. Its payload is the
-// name of that command. For a best-effort command, a slash and an rkcyv1.Binding follow, and the step adds CommandBind.
+// name of that command.
 const CommandAuthorize = "rkcy.authorize"
 
-// CommandBind is the added step that completes a scheduled call with an rkcyv1.Binding, which is its payload.
-const CommandBind = "rkcy.bind"
+// CommandRecipient is the deferred step that checks a scheduled best-effort call on its instance. It adds CommandBind, which
+// gives the call its recipient. The payload of both is an rkcyv1.Binding.
+const (
+	CommandRecipient = "rkcy.recipient"
+	CommandBind      = "rkcy.bind"
+)
+
+// SuccessorGap separates the versions of an instance from those of the next one with its key, in a Concern that has a
+// best-effort command. No instance changes that often while a call waits for it.
+const SuccessorGap = 1 << 32
 
 // IsDeferred reports whether s is an added step that runs only once the function has returned.
 func IsDeferred(s *rkcyv1.Step) bool {
 	switch s.GetCommand() {
-	case CommandInsert, CommandRemove, CommandAuthorize, CommandBind, txnctx.CommandRole:
+	case CommandInsert, CommandRemove, CommandAuthorize, txnctx.CommandRole:
 		return false
 	}
 	return s.GetOwner() != ""

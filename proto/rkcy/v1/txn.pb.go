@@ -1032,8 +1032,8 @@ type Transaction struct {
 	// A timer or a schedule runs a function of the system, or such a run has scheduled the transaction. No visibility rule
 	// applies, and the application sees no caller. The caller in the fields above only pays for it.
 	System bool `protobuf:"varint,61,opt,name=system,proto3" json:"system,omitempty"`
-	// In a Delivery, the instance for which it was scheduled. It is unset if there was none, or the call outlives it.
-	Destination *Destination `protobuf:"bytes,63,opt,name=destination,proto3" json:"destination,omitempty"`
+	// In a Delivery, the instance for which it was scheduled. It is unset until that is known.
+	Recipient *Recipient `protobuf:"bytes,63,opt,name=recipient,proto3" json:"recipient,omitempty"`
 	// 16 random bytes that seed the keys and random numbers of a function; empty if "call" is a command. Whoever knows
 	// them can predict those values, so no API returns them, and Response.txn omits them.
 	Secret        []byte `protobuf:"bytes,100,opt,name=secret,proto3" json:"secret,omitempty"`
@@ -1267,9 +1267,9 @@ func (x *Transaction) GetSystem() bool {
 	return false
 }
 
-func (x *Transaction) GetDestination() *Destination {
+func (x *Transaction) GetRecipient() *Recipient {
 	if x != nil {
-		return x.Destination
+		return x.Recipient
 	}
 	return nil
 }
@@ -4439,32 +4439,34 @@ func (x *Delivery) GetRetry() *CallState {
 	return nil
 }
 
-// Destination tells the instance of a best-effort call from a later one with its key, and from itself in other hands.
-type Destination struct {
+// Recipient tells the instance of a best-effort call from a later one with its key, and from itself in other hands.
+type Recipient struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Version uint64                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
-	// The start of the SHA-256 hash of the instance's tenant; empty if it has none.
+	// The start of the SHA-256 hash of the instance's tenant; empty if the Concern has no tenants.
 	Tenant []byte `protobuf:"bytes,2,opt,name=tenant,proto3" json:"tenant,omitempty"`
-	// The rule has checked the call, and its caller owned the instance.
-	Owned         bool `protobuf:"varint,3,opt,name=owned,proto3" json:"owned,omitempty"`
+	// The rule has allowed the call on this instance, so its attempts need no check.
+	Checked bool `protobuf:"varint,3,opt,name=checked,proto3" json:"checked,omitempty"`
+	// The call was checked, and its caller owned the instance.
+	Owned         bool `protobuf:"varint,4,opt,name=owned,proto3" json:"owned,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Destination) Reset() {
-	*x = Destination{}
+func (x *Recipient) Reset() {
+	*x = Recipient{}
 	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Destination) String() string {
+func (x *Recipient) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Destination) ProtoMessage() {}
+func (*Recipient) ProtoMessage() {}
 
-func (x *Destination) ProtoReflect() protoreflect.Message {
+func (x *Recipient) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4476,41 +4478,51 @@ func (x *Destination) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Destination.ProtoReflect.Descriptor instead.
-func (*Destination) Descriptor() ([]byte, []int) {
+// Deprecated: Use Recipient.ProtoReflect.Descriptor instead.
+func (*Recipient) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
 }
 
-func (x *Destination) GetVersion() uint64 {
+func (x *Recipient) GetVersion() uint64 {
 	if x != nil {
 		return x.Version
 	}
 	return 0
 }
 
-func (x *Destination) GetTenant() []byte {
+func (x *Recipient) GetTenant() []byte {
 	if x != nil {
 		return x.Tenant
 	}
 	return nil
 }
 
-func (x *Destination) GetOwned() bool {
+func (x *Recipient) GetChecked() bool {
+	if x != nil {
+		return x.Checked
+	}
+	return false
+}
+
+func (x *Recipient) GetOwned() bool {
 	if x != nil {
 		return x.Owned
 	}
 	return false
 }
 
-// Binding is the payload of the added step that gives a scheduled call on another instance its Destination.
+// Binding is the payload of the added steps that find the Recipient of a scheduled call, and give it to the call.
 type Binding struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The instance that names the call, the name, and the call's id.
-	Concern       string       `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
-	Key           string       `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	Name          string       `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
-	TxnId         []byte       `protobuf:"bytes,4,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	Destination   *Destination `protobuf:"bytes,5,opt,name=destination,proto3" json:"destination,omitempty"`
+	// The instance that names the call, and the name.
+	Concern string `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
+	Key     string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	Name    string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	// The start of the SHA-256 hash of the serialized call, which tells it from one that has replaced it.
+	Call []byte `protobuf:"bytes,4,opt,name=call,proto3" json:"call,omitempty"`
+	// The best-effort command.
+	Command       string     `protobuf:"bytes,5,opt,name=command,proto3" json:"command,omitempty"`
+	Recipient     *Recipient `protobuf:"bytes,6,opt,name=recipient,proto3" json:"recipient,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4566,16 +4578,23 @@ func (x *Binding) GetName() string {
 	return ""
 }
 
-func (x *Binding) GetTxnId() []byte {
+func (x *Binding) GetCall() []byte {
 	if x != nil {
-		return x.TxnId
+		return x.Call
 	}
 	return nil
 }
 
-func (x *Binding) GetDestination() *Destination {
+func (x *Binding) GetCommand() string {
 	if x != nil {
-		return x.Destination
+		return x.Command
+	}
+	return ""
+}
+
+func (x *Binding) GetRecipient() *Recipient {
+	if x != nil {
+		return x.Recipient
 	}
 	return nil
 }
@@ -6450,7 +6469,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12\x12\n" +
 	"\x04busy\x18\x03 \x01(\bR\x04busy\x12\x1d\n" +
 	"\n" +
-	"asks_again\x18\x04 \x01(\bR\tasksAgain\"\xd5\b\n" +
+	"asks_again\x18\x04 \x01(\bR\tasksAgain\"\xcf\b\n" +
 	"\vTransaction\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12$\n" +
 	"\x0esubmit_time_ms\x18\x02 \x01(\x03R\fsubmitTimeMs\x12\x1f\n" +
@@ -6485,8 +6504,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\n" +
 	"restricted\x18> \x01(\bR\n" +
 	"restricted\x12\x16\n" +
-	"\x06system\x18= \x01(\bR\x06system\x126\n" +
-	"\vdestination\x18? \x01(\v2\x14.rkcy.v1.DestinationR\vdestination\x12\x16\n" +
+	"\x06system\x18= \x01(\bR\x06system\x120\n" +
+	"\trecipient\x18? \x01(\v2\x12.rkcy.v1.RecipientR\trecipient\x12\x16\n" +
 	"\x06secret\x18d \x01(\fR\x06secret\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -6736,17 +6755,19 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06due_ms\x18\x05 \x01(\x03R\x05dueMs\"W\n" +
 	"\bDelivery\x12!\n" +
 	"\x04call\x18\x01 \x01(\v2\r.rkcy.v1.StepR\x04call\x12(\n" +
-	"\x05retry\x18\x02 \x01(\v2\x12.rkcy.v1.CallStateR\x05retry\"U\n" +
-	"\vDestination\x12\x18\n" +
+	"\x05retry\x18\x02 \x01(\v2\x12.rkcy.v1.CallStateR\x05retry\"m\n" +
+	"\tRecipient\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x16\n" +
-	"\x06tenant\x18\x02 \x01(\fR\x06tenant\x12\x14\n" +
-	"\x05owned\x18\x03 \x01(\bR\x05owned\"\x98\x01\n" +
+	"\x06tenant\x18\x02 \x01(\fR\x06tenant\x12\x18\n" +
+	"\achecked\x18\x03 \x01(\bR\achecked\x12\x14\n" +
+	"\x05owned\x18\x04 \x01(\bR\x05owned\"\xa9\x01\n" +
 	"\aBinding\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\tR\x04name\x12\x15\n" +
-	"\x06txn_id\x18\x04 \x01(\fR\x05txnId\x126\n" +
-	"\vdestination\x18\x05 \x01(\v2\x14.rkcy.v1.DestinationR\vdestination\"\xa4\x02\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12\x12\n" +
+	"\x04call\x18\x04 \x01(\fR\x04call\x12\x18\n" +
+	"\acommand\x18\x05 \x01(\tR\acommand\x120\n" +
+	"\trecipient\x18\x06 \x01(\v2\x12.rkcy.v1.RecipientR\trecipient\"\xa4\x02\n" +
 	"\x11IdempotencyRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12 \n" +
 	"\vfingerprint\x18\x02 \x01(\fR\vfingerprint\x12\x15\n" +
@@ -7010,7 +7031,7 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*SuspendedVisit)(nil),     // 49: rkcy.v1.SuspendedVisit
 	(*CallState)(nil),          // 50: rkcy.v1.CallState
 	(*Delivery)(nil),           // 51: rkcy.v1.Delivery
-	(*Destination)(nil),        // 52: rkcy.v1.Destination
+	(*Recipient)(nil),          // 52: rkcy.v1.Recipient
 	(*Binding)(nil),            // 53: rkcy.v1.Binding
 	(*IdempotencyRecord)(nil),  // 54: rkcy.v1.IdempotencyRecord
 	(*OutcomeBlock)(nil),       // 55: rkcy.v1.OutcomeBlock
@@ -7052,7 +7073,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	17,  // 14: rkcy.v1.Transaction.scheduled:type_name -> rkcy.v1.Scheduled
 	16,  // 15: rkcy.v1.Transaction.kept_roles:type_name -> rkcy.v1.KeptRole
 	3,   // 16: rkcy.v1.Transaction.live:type_name -> rkcy.v1.LiveRun
-	52,  // 17: rkcy.v1.Transaction.destination:type_name -> rkcy.v1.Destination
+	52,  // 17: rkcy.v1.Transaction.recipient:type_name -> rkcy.v1.Recipient
 	15,  // 18: rkcy.v1.ReadSet.roles:type_name -> rkcy.v1.RoleCheck
 	74,  // 19: rkcy.v1.RoleCheck.sharers:type_name -> rkcy.v1.RoleCheck.SharersEntry
 	6,   // 20: rkcy.v1.Scheduled.failure:type_name -> rkcy.v1.Error
@@ -7111,7 +7132,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	63,  // 73: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
 	7,   // 74: rkcy.v1.Delivery.call:type_name -> rkcy.v1.Step
 	50,  // 75: rkcy.v1.Delivery.retry:type_name -> rkcy.v1.CallState
-	52,  // 76: rkcy.v1.Binding.destination:type_name -> rkcy.v1.Destination
+	52,  // 76: rkcy.v1.Binding.recipient:type_name -> rkcy.v1.Recipient
 	63,  // 77: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
 	57,  // 78: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
 	56,  // 79: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds

@@ -1498,9 +1498,9 @@ func (m *Transaction) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe
 	if m.Restricted {
 		p = wire.Byte(wire.Fixed16(p, 0x03f0), byte(protowire.EncodeBool(m.Restricted)))
 	}
-	if m.Destination != nil {
+	if m.Recipient != nil {
 		start := wire.Open(wire.Fixed16(p, 0x03fa))
-		p = m.Destination.PutWire(start, end, o)
+		p = m.Recipient.PutWire(start, end, o)
 		if !wire.CloseShort(start, p) {
 			if p = wire.CloseLong(start, p, end); p == nil {
 				return nil
@@ -1605,8 +1605,8 @@ func (m *Transaction) SizeWire(o wire.Mode) (n int) {
 	if m.Restricted {
 		n += 2 + 1
 	}
-	if m.Destination != nil {
-		n += 2 + protowire.SizeBytes(m.Destination.SizeWire(o))
+	if m.Recipient != nil {
+		n += 2 + protowire.SizeBytes(m.Recipient.SizeWire(o))
 	}
 	if len(m.Secret) > 0 {
 		n += 2 + protowire.SizeBytes(len(m.Secret))
@@ -1880,7 +1880,7 @@ func (m *Transaction) mergeWire(h *wire.Heap, s string, o wire.Mode) *Transactio
 		if t == 0x03fa {
 			var part string
 			part, i = wire.ReadPart(s, i+2)
-			if m.Destination = m.Destination.mergeWire(h, part, o.Deeper()); m.Destination == nil {
+			if m.Recipient = m.Recipient.mergeWire(h, part, o.Deeper()); m.Recipient == nil {
 				return nil
 			}
 			t = wire.Peek(s, i)
@@ -1991,8 +1991,8 @@ func (m *Transaction) copyWire(h *wire.Heap, o wire.Mode) *Transaction {
 		}
 		c.Sharers = list
 	}
-	if m.Destination != nil {
-		if c.Destination = m.Destination.copyWire(h, o); c.Destination == nil {
+	if m.Recipient != nil {
+		if c.Recipient = m.Recipient.copyWire(h, o); c.Recipient == nil {
 			return nil
 		}
 	}
@@ -2034,7 +2034,7 @@ func (m *Transaction) equalWire(c *Transaction) bool {
 		m.Guarded == c.Guarded &&
 		m.System == c.System &&
 		m.Restricted == c.Restricted &&
-		m.Destination.equalWire(c.Destination) &&
+		m.Recipient.equalWire(c.Recipient) &&
 		string(m.Secret) == string(c.Secret) &&
 		string(m.unknownFields) == string(c.unknownFields)
 }
@@ -9407,9 +9407,9 @@ func (m *Delivery) equalWire(c *Delivery) bool {
 		string(m.unknownFields) == string(c.unknownFields)
 }
 
-var wireType_Destination = wire.NewType()
+var wireType_Recipient = wire.NewType()
 
-func (m *Destination) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
+func (m *Recipient) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Pointer {
 	if m == nil || len(m.unknownFields) > 0 || uintptr(p) > end {
 		return nil
 	}
@@ -9421,13 +9421,16 @@ func (m *Destination) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe
 			return nil
 		}
 	}
+	if m.Checked {
+		p = wire.Byte(wire.Byte(p, 0x18), byte(protowire.EncodeBool(m.Checked)))
+	}
 	if m.Owned {
-		p = wire.Byte(wire.Byte(p, 0x18), byte(protowire.EncodeBool(m.Owned)))
+		p = wire.Byte(wire.Byte(p, 0x20), byte(protowire.EncodeBool(m.Owned)))
 	}
 	return p
 }
 
-func (m *Destination) SizeWire(o wire.Mode) (n int) {
+func (m *Recipient) SizeWire(o wire.Mode) (n int) {
 	if m == nil {
 		return 0
 	}
@@ -9437,43 +9440,46 @@ func (m *Destination) SizeWire(o wire.Mode) (n int) {
 	if len(m.Tenant) > 0 {
 		n += 1 + protowire.SizeBytes(len(m.Tenant))
 	}
+	if m.Checked {
+		n += 1 + 1
+	}
 	if m.Owned {
 		n += 1 + 1
 	}
 	return n + len(m.unknownFields)
 }
 
-func (*Destination) NewWire(h *wire.Heap, raw []byte, trusted bool) proto.Message {
+func (*Recipient) NewWire(h *wire.Heap, raw []byte, trusted bool) proto.Message {
 	s, o := h.Input(raw, trusted, true)
-	if r := (*Destination)(nil).mergeWire(h, s, o); r != nil {
+	if r := (*Recipient)(nil).mergeWire(h, s, o); r != nil {
 		return r
 	}
 	return nil
 }
 
-func (m *Destination) MergeWire(h *wire.Heap, s string, o wire.Mode) proto.Message {
+func (m *Recipient) MergeWire(h *wire.Heap, s string, o wire.Mode) proto.Message {
 	if r := m.mergeWire(h, s, o); r != nil {
 		return r
 	}
 	return nil
 }
 
-func (m *Destination) CopyWire(h *wire.Heap, check bool) proto.Message {
+func (m *Recipient) CopyWire(h *wire.Heap, check bool) proto.Message {
 	if r := m.copyWire(h, h.CopyMode(check)); r != nil {
 		return r
 	}
 	return nil
 }
 
-func (m *Destination) EqualWire(other proto.Message) bool {
-	c, ok := other.(*Destination)
+func (m *Recipient) EqualWire(other proto.Message) bool {
+	c, ok := other.(*Recipient)
 	return ok && m.equalWire(c)
 }
 
-func (m *Destination) mergeWire(h *wire.Heap, s string, o wire.Mode) *Destination {
+func (m *Recipient) mergeWire(h *wire.Heap, s string, o wire.Mode) *Recipient {
 	if m == nil {
-		if m = (*Destination)(h.Take(wireType_Destination, unsafe.Sizeof(*m))); m == nil {
-			m = wire.New[Destination](h, wireType_Destination)
+		if m = (*Recipient)(h.Take(wireType_Recipient, unsafe.Sizeof(*m))); m == nil {
+			m = wire.New[Recipient](h, wireType_Recipient)
 		}
 	}
 	for i, pass := 0, 0; i != len(s); pass++ {
@@ -9499,6 +9505,14 @@ func (m *Destination) mergeWire(h *wire.Heap, s string, o wire.Mode) *Destinatio
 			if i += 2; v >= 0x80 {
 				v, i = wire.ReadNumber(s, i-1)
 			}
+			m.Checked = v != 0
+			t = wire.Peek(s, i)
+		}
+		if byte(t) == 0x20 {
+			v := uint64(t >> 8)
+			if i += 2; v >= 0x80 {
+				v, i = wire.ReadNumber(s, i-1)
+			}
 			m.Owned = v != 0
 			t = wire.Peek(s, i)
 		}
@@ -9506,18 +9520,19 @@ func (m *Destination) mergeWire(h *wire.Heap, s string, o wire.Mode) *Destinatio
 	return m
 }
 
-func (m *Destination) copyWire(h *wire.Heap, o wire.Mode) *Destination {
+func (m *Recipient) copyWire(h *wire.Heap, o wire.Mode) *Recipient {
 	if m == nil || len(m.unknownFields) > 0 {
 		return nil
 	}
-	var c *Destination
-	if c = (*Destination)(h.Take(wireType_Destination, unsafe.Sizeof(*c))); c == nil {
-		c = wire.New[Destination](h, wireType_Destination)
+	var c *Recipient
+	if c = (*Recipient)(h.Take(wireType_Recipient, unsafe.Sizeof(*c))); c == nil {
+		c = wire.New[Recipient](h, wireType_Recipient)
 	}
 	c.Version = m.Version
+	c.Checked = m.Checked
 	c.Owned = m.Owned
 	if o.Examines() {
-		h.Count(19)
+		h.Count(21)
 	}
 	if len(m.Tenant) > 0 {
 		c.Tenant = h.CopyBytes(m.Tenant, o)
@@ -9525,12 +9540,13 @@ func (m *Destination) copyWire(h *wire.Heap, o wire.Mode) *Destination {
 	return c
 }
 
-func (m *Destination) equalWire(c *Destination) bool {
+func (m *Recipient) equalWire(c *Recipient) bool {
 	if m == nil || c == nil {
 		return m == c
 	}
 	return m.Version == c.Version &&
 		string(m.Tenant) == string(c.Tenant) &&
+		m.Checked == c.Checked &&
 		m.Owned == c.Owned &&
 		string(m.unknownFields) == string(c.unknownFields)
 }
@@ -9556,14 +9572,19 @@ func (m *Binding) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Poi
 			return nil
 		}
 	}
-	if len(m.TxnId) > 0 {
-		if p = wire.Bytes(wire.Byte(p, 0x22), end, m.TxnId); p == nil {
+	if len(m.Call) > 0 {
+		if p = wire.Bytes(wire.Byte(p, 0x22), end, m.Call); p == nil {
 			return nil
 		}
 	}
-	if m.Destination != nil {
-		start := wire.Open(wire.Byte(p, 0x2a))
-		p = m.Destination.PutWire(start, end, o)
+	if len(m.Command) > 0 {
+		if p = wire.Text(wire.Byte(p, 0x2a), end, m.Command, o); p == nil {
+			return nil
+		}
+	}
+	if m.Recipient != nil {
+		start := wire.Open(wire.Byte(p, 0x32))
+		p = m.Recipient.PutWire(start, end, o)
 		if !wire.CloseShort(start, p) {
 			if p = wire.CloseLong(start, p, end); p == nil {
 				return nil
@@ -9586,11 +9607,14 @@ func (m *Binding) SizeWire(o wire.Mode) (n int) {
 	if len(m.Name) > 0 {
 		n += 1 + protowire.SizeBytes(len(m.Name))
 	}
-	if len(m.TxnId) > 0 {
-		n += 1 + protowire.SizeBytes(len(m.TxnId))
+	if len(m.Call) > 0 {
+		n += 1 + protowire.SizeBytes(len(m.Call))
 	}
-	if m.Destination != nil {
-		n += 1 + protowire.SizeBytes(m.Destination.SizeWire(o))
+	if len(m.Command) > 0 {
+		n += 1 + protowire.SizeBytes(len(m.Command))
+	}
+	if m.Recipient != nil {
+		n += 1 + protowire.SizeBytes(m.Recipient.SizeWire(o))
 	}
 	return n + len(m.unknownFields)
 }
@@ -9659,17 +9683,25 @@ func (m *Binding) mergeWire(h *wire.Heap, s string, o wire.Mode) *Binding {
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x22 {
-			m.TxnId, i = h.ReadBytes(m.TxnId, s, i+1, o)
+			m.Call, i = h.ReadBytes(m.Call, s, i+1, o)
 			t = wire.Peek(s, i)
 		}
 		if byte(t) == 0x2a {
+			if o.Aliases() && wire.IsShort(s, i, t) {
+				m.Command, i = wire.ReadShort(s, i, t)
+			} else {
+				m.Command, i = h.ReadText(s, i+1, o)
+			}
+			t = wire.Peek(s, i)
+		}
+		if byte(t) == 0x32 {
 			var part string
 			if wire.IsShort(s, i, t) {
 				part, i = wire.ReadShort(s, i, t)
 			} else {
 				part, i = wire.ReadPart(s, i+1)
 			}
-			if m.Destination = m.Destination.mergeWire(h, part, o.Deeper()); m.Destination == nil {
+			if m.Recipient = m.Recipient.mergeWire(h, part, o.Deeper()); m.Recipient == nil {
 				return nil
 			}
 			t = wire.Peek(s, i)
@@ -9689,8 +9721,9 @@ func (m *Binding) copyWire(h *wire.Heap, o wire.Mode) *Binding {
 	c.Concern = m.Concern
 	c.Key = m.Key
 	c.Name = m.Name
+	c.Command = m.Command
 	if o.Examines() {
-		h.Count(30)
+		h.Count(36)
 		if c.Concern != "" && !h.Examine(&c.Concern, o) {
 			return nil
 		}
@@ -9700,12 +9733,15 @@ func (m *Binding) copyWire(h *wire.Heap, o wire.Mode) *Binding {
 		if c.Name != "" && !h.Examine(&c.Name, o) {
 			return nil
 		}
+		if c.Command != "" && !h.Examine(&c.Command, o) {
+			return nil
+		}
 	}
-	if len(m.TxnId) > 0 {
-		c.TxnId = h.CopyBytes(m.TxnId, o)
+	if len(m.Call) > 0 {
+		c.Call = h.CopyBytes(m.Call, o)
 	}
-	if m.Destination != nil {
-		if c.Destination = m.Destination.copyWire(h, o); c.Destination == nil {
+	if m.Recipient != nil {
+		if c.Recipient = m.Recipient.copyWire(h, o); c.Recipient == nil {
 			return nil
 		}
 	}
@@ -9719,8 +9755,9 @@ func (m *Binding) equalWire(c *Binding) bool {
 	return m.Concern == c.Concern &&
 		m.Key == c.Key &&
 		m.Name == c.Name &&
-		string(m.TxnId) == string(c.TxnId) &&
-		m.Destination.equalWire(c.Destination) &&
+		string(m.Call) == string(c.Call) &&
+		m.Command == c.Command &&
+		m.Recipient.equalWire(c.Recipient) &&
 		string(m.unknownFields) == string(c.unknownFields)
 }
 

@@ -51,7 +51,7 @@ export function editInstance({ concern, key, version }, instance, { revealed = f
   const conflict = h('div');
   async function showConflict(reason) {
     const current = await load(concern, key, { reveal: revealed && reason });
-    if (!current.committed || Number(current.version) <= Number(version)) return false;
+    if (!current.committed || BigInt(current.version) <= BigInt(version)) return false;
     ({ version } = current);
     put(conflict, callout('warn', `Version ${version} has replaced the one that you opened`,
       diff(instance, current.committed.value, { labels: ['when you opened it', 'now'], quiet: true })));
