@@ -179,6 +179,10 @@ func TestBestEffortCallIsCheckedOnce(t *testing.T) {
 			txn.Call(tx, txn.ScheduleCall(trapsv1.ChairConcern, "ann", "", chair("ann")))
 			txn.Call(tx, seat("", "ann"))
 		},
+		"she gives it back, afar": func(tx txn.Tx) {
+			txn.Call(tx, txn.ScheduleCall(trapsv1.ChairConcern, "second", "", chair("ann")))
+			txn.Call(tx, seat("", "ann"))
+		},
 		"she creates the instance afterwards": func(tx txn.Tx) {
 			txn.Call(tx, txn.ScheduleCall(trapsv1.ChairConcern, "ann", "", chair("new")))
 			trapsv1.Chairs(tx).Create(&trapsv1.Chair{Id: "new", Holder: "ann"})
@@ -202,7 +206,7 @@ func TestBestEffortCallIsCheckedOnce(t *testing.T) {
 }
 
 // Each function schedules a call for the invoice "hook". Afterwards, that is either left alone or replaced.
-func TestBestEffortCallBelongsToTheInstanceThatCommits(t *testing.T) {
+func TestBestEffortCallFollowsTheWritesOfItsTransaction(t *testing.T) {
 	const invoices = teamv1.InvoiceConcern
 	hook := func(org string) *teamv1.Invoice { return &teamv1.Invoice{Id: "hook", Org: org} }
 	later := func(key string) txn.TypedStep[*teamv1.Ref] {
@@ -222,6 +226,12 @@ func TestBestEffortCallBelongsToTheInstanceThatCommits(t *testing.T) {
 		"moved before": {false, []txn.Step{
 			trusted(teamv1.InvoiceCreate(hook("evil")).Step), trusted(teamv1.InvoiceUpdate(hook("acme"), "org").Step), fromAfar.Step,
 		}, 2},
+		"deleted before":            {true, []txn.Step{remove, fromAfar.Step}, 0},
+		"deleted afterwards":        {true, []txn.Step{fromAfar.Step, remove}, 0},
+		"replaced afterwards":       {true, []txn.Step{fromAfar.Step, remove, create}, 0},
+		"moved afterwards":          {true, []txn.Step{fromAfar.Step, trusted(teamv1.InvoiceUpdate(hook("evil"), "org").Step)}, 0},
+		"created and deleted, afar": {false, []txn.Step{create, fromAfar.Step, remove}, 0},
+		"created twice":             {false, []txn.Step{create, here.Step, remove, create}, 0},
 		"created and deleted":       {false, []txn.Step{create, here.Step, remove}, 0},
 		"outliving another's timer": {true, []txn.Step{txn.ScheduleCall(invoices, "acme", "n", txn.Outliving(later("hook"))).Step}, 2},
 		"replacing another call": {true, []txn.Step{

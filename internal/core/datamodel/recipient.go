@@ -22,13 +22,19 @@ import (
 // maxGappedVersion is the version beyond which there are no more gaps, so that versions fit into a bigint.
 const maxGappedVersion = 1 << 62
 
-// gapAfter returns the number of versions that a new instance skips, if earlier ones may have had versions up to last.
-func (s *Concern) gapAfter(v *rkcyv1.Visit, last uint64) uint64 {
-	// A compensation brings back the instance that its saga has deleted.
-	if !s.hasBestEffort || last == 0 || last > maxGappedVersion || txnstate.Undoing(v) {
-		return 0
+// firstVersion returns the version of an instance that the call's transaction creates, in a Concern with a best-effort command.
+// Committed instances with its key may have had versions up to last.
+func firstVersion(call *modelapi.Call, last uint64) uint64 {
+	current := call.Instance.Current
+	if current.GetVersion() > 0 { // an earlier call has created it
+		return current.GetVersion()
 	}
-	return txnstate.SuccessorGap
+	last = max(last, current.GetDeletedVersion())
+	// A compensation brings back the instance that its saga has deleted.
+	if last == 0 || last > maxGappedVersion || txnstate.Undoing(call.Visit) {
+		return last + 1
+	}
+	return last + 1 + txnstate.SuccessorGap
 }
 
 func shortHash(data []byte) []byte {
@@ -48,14 +54,13 @@ func (s *Concern) address(call *modelapi.Call, in *rkcyv1.SchedulePayload, t *rk
 	case in.GetOutlives():
 		return true, nil
 	}
-	t.Recipient, err = s.recipient(call, s.guardsScheduled(call, command))
+	t.Recipient, err = s.recipient(call, call.Instance.Current, s.guardsScheduled(call, command))
 	return t.GetRecipient() != nil || isDelivery(call.Visit), err
 }
 
-// recipient describes the call's instance. It returns nil if that does not exist. checked is true if the rule has allowed the
-// caller to write it.
-func (s *Concern) recipient(call *modelapi.Call, checked bool) (*rkcyv1.Recipient, *txn.Error) {
-	stored := call.Instance.Current
+// recipient describes a state of the call's instance. It returns nil if that does not exist. checked is true if the rule has
+// allowed the caller to write it.
+func (s *Concern) recipient(call *modelapi.Call, stored *rkcyv1.Instance, checked bool) (*rkcyv1.Recipient, *txn.Error) {
 	instance, err := s.view(call, stored, call.Step.GetKey())
 	if instance == nil || err != nil {
 		return nil, err
@@ -104,6 +109,7 @@ func (s *Concern) seekRecipient(call *modelapi.Call, t *rkcyv1.Transaction, raw 
 	command, timer := commandOf(t.GetCall()), t.GetScheduled()
 	binding := &rkcyv1.Binding{
 		Concern: timer.GetConcern(), Key: timer.GetKey(), Name: timer.GetName(), Call: shortHash(raw), Command: command.GetCommand(),
+		FollowsWrite: followsWrite(call, command),
 	}
 	return &rkcyv1.Step{
 		Concern: command.GetConcern(), Key: command.GetKey(), Command: txnstate.CommandRecipient, Access: rkcyv1.Access_ACCESS_READ,
@@ -112,15 +118,34 @@ func (s *Concern) seekRecipient(call *modelapi.Call, t *rkcyv1.Transaction, raw 
 	}
 }
 
-// findRecipient implements txnstate.CommandRecipient. It sees the instance as the transaction will commit it.
+// followsWrite reports whether the function has made a call that may change the instance of command before it has made call.
+func followsWrite(call *modelapi.Call, command *rkcyv1.Step) bool {
+	for _, s := range call.Visit.GetSteps() {
+		if s == call.Step {
+			break
+		}
+		isTimer := s.GetCommand() == txn.CommandSchedule || s.GetCommand() == txn.CommandCancel
+		if s.GetAccess() != rkcyv1.Access_ACCESS_READ && s.GetOwner() == "" && !isTimer && txnstate.SameInstance(s, command) {
+			return true
+		}
+	}
+	return false
+}
+
+// findRecipient implements txnstate.CommandRecipient. The function has returned, so the instance is known only as it was before
+// the transaction, and as it will commit.
 func (s *Concern) findRecipient(call *modelapi.Call, out *modelapi.Effect) (abort *txn.Error) {
 	v, step, b := call.Visit, call.Step, &rkcyv1.Binding{}
 	if err := decodePayload(step.GetPayload(), "payload", txnstate.CommandRecipient, b); err != nil {
 		return txn.AsError(err)
 	}
+	stored := call.Instance.Committed
+	if b.GetFollowsWrite() || stored.GetVersion() == 0 {
+		stored = call.Instance.Current
+	}
 	checks := !step.GetTrusted() && guardsConcern(v, s.rule)
 	if checks {
-		instance, err := s.view(call, call.Instance.Current, step.GetKey())
+		instance, err := s.view(call, stored, step.GetKey())
 		if err != nil {
 			return err
 		}
@@ -131,8 +156,11 @@ func (s *Concern) findRecipient(call *modelapi.Call, out *modelapi.Effect) (abor
 			return d.apply(call, out)
 		}
 	}
-	if b.Recipient, abort = s.recipient(call, checks); abort != nil {
+	if b.Recipient, abort = s.recipient(call, stored, checks); abort != nil {
 		return abort
+	}
+	if b.Recipient == nil && call.Instance.Change.GetAfter().GetDeletedVersion() > 0 {
+		b.Recipient = &rkcyv1.Recipient{} // the transaction has deleted it, so any later instance is a successor
 	}
 	out.Steps = append(out.Steps, &rkcyv1.Step{
 		Concern: b.GetConcern(), Key: b.GetKey(), Command: txnstate.CommandBind, Payload: codec.AppendTrusted(nil, b),

@@ -4521,8 +4521,10 @@ type Binding struct {
 	// The start of the SHA-256 hash of the serialized call, which tells it from one that has replaced it.
 	Call []byte `protobuf:"bytes,4,opt,name=call,proto3" json:"call,omitempty"`
 	// The best-effort command.
-	Command       string     `protobuf:"bytes,5,opt,name=command,proto3" json:"command,omitempty"`
-	Recipient     *Recipient `protobuf:"bytes,6,opt,name=recipient,proto3" json:"recipient,omitempty"`
+	Command   string     `protobuf:"bytes,5,opt,name=command,proto3" json:"command,omitempty"`
+	Recipient *Recipient `protobuf:"bytes,6,opt,name=recipient,proto3" json:"recipient,omitempty"`
+	// The function had written the command's instance before it scheduled the call.
+	FollowsWrite  bool `protobuf:"varint,7,opt,name=follows_write,json=followsWrite,proto3" json:"follows_write,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4597,6 +4599,13 @@ func (x *Binding) GetRecipient() *Recipient {
 		return x.Recipient
 	}
 	return nil
+}
+
+func (x *Binding) GetFollowsWrite() bool {
+	if x != nil {
+		return x.FollowsWrite
+	}
+	return false
 }
 
 // IdempotencyRecord associates an idempotency key with the transaction that first used it. It is a
@@ -6760,14 +6769,15 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x16\n" +
 	"\x06tenant\x18\x02 \x01(\fR\x06tenant\x12\x18\n" +
 	"\achecked\x18\x03 \x01(\bR\achecked\x12\x14\n" +
-	"\x05owned\x18\x04 \x01(\bR\x05owned\"\xa9\x01\n" +
+	"\x05owned\x18\x04 \x01(\bR\x05owned\"\xce\x01\n" +
 	"\aBinding\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x12\n" +
 	"\x04call\x18\x04 \x01(\fR\x04call\x12\x18\n" +
 	"\acommand\x18\x05 \x01(\tR\acommand\x120\n" +
-	"\trecipient\x18\x06 \x01(\v2\x12.rkcy.v1.RecipientR\trecipient\"\xa4\x02\n" +
+	"\trecipient\x18\x06 \x01(\v2\x12.rkcy.v1.RecipientR\trecipient\x12#\n" +
+	"\rfollows_write\x18\a \x01(\bR\ffollowsWrite\"\xa4\x02\n" +
 	"\x11IdempotencyRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12 \n" +
 	"\vfingerprint\x18\x02 \x01(\fR\vfingerprint\x12\x15\n" +

@@ -9591,6 +9591,9 @@ func (m *Binding) PutWire(p unsafe.Pointer, end uintptr, o wire.Mode) unsafe.Poi
 			}
 		}
 	}
+	if m.FollowsWrite {
+		p = wire.Byte(wire.Byte(p, 0x38), byte(protowire.EncodeBool(m.FollowsWrite)))
+	}
 	return p
 }
 
@@ -9615,6 +9618,9 @@ func (m *Binding) SizeWire(o wire.Mode) (n int) {
 	}
 	if m.Recipient != nil {
 		n += 1 + protowire.SizeBytes(m.Recipient.SizeWire(o))
+	}
+	if m.FollowsWrite {
+		n += 1 + 1
 	}
 	return n + len(m.unknownFields)
 }
@@ -9706,6 +9712,14 @@ func (m *Binding) mergeWire(h *wire.Heap, s string, o wire.Mode) *Binding {
 			}
 			t = wire.Peek(s, i)
 		}
+		if byte(t) == 0x38 {
+			v := uint64(t >> 8)
+			if i += 2; v >= 0x80 {
+				v, i = wire.ReadNumber(s, i-1)
+			}
+			m.FollowsWrite = v != 0
+			t = wire.Peek(s, i)
+		}
 	}
 	return m
 }
@@ -9722,8 +9736,9 @@ func (m *Binding) copyWire(h *wire.Heap, o wire.Mode) *Binding {
 	c.Key = m.Key
 	c.Name = m.Name
 	c.Command = m.Command
+	c.FollowsWrite = m.FollowsWrite
 	if o.Examines() {
-		h.Count(36)
+		h.Count(38)
 		if c.Concern != "" && !h.Examine(&c.Concern, o) {
 			return nil
 		}
@@ -9758,6 +9773,7 @@ func (m *Binding) equalWire(c *Binding) bool {
 		string(m.Call) == string(c.Call) &&
 		m.Command == c.Command &&
 		m.Recipient.equalWire(c.Recipient) &&
+		m.FollowsWrite == c.FollowsWrite &&
 		string(m.unknownFields) == string(c.unknownFields)
 }
 
