@@ -156,7 +156,8 @@ func (s *Concern) findRecipient(call *modelapi.Call, out *modelapi.Effect) (abor
 			return d.apply(call, out)
 		}
 	}
-	if b.Recipient, abort = s.recipient(call, stored, checks); abort != nil {
+	b.Recipient, abort = s.recipient(call, stored, checks)
+	if abort != nil {
 		return abort
 	}
 	if b.Recipient == nil && call.Instance.Change.GetAfter().GetDeletedVersion() > 0 {
